@@ -12,7 +12,7 @@ use kwdb_scale::core::request::{Options, Pace};
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, Event, ReviewRequest};
+use kwdb_scale::{Change, Cluster, Event, Forecast, ReviewRequest};
 
 const MIB: u64 = 1 << 20;
 
@@ -127,11 +127,13 @@ async fn least_seconds_to_empty(world: &World) -> f64 {
     most_copies as f64 * seconds_per_copy
 }
 
+/// At a faster pace than `Pace::Server`, an operation sends requests that make KWDB move ranges sooner. The
+/// default is `Pace::Tail`.
 #[tokio::test]
 #[ignore = "slow"]
 async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
     // These are the seconds until n4 is empty, summed over five clusters. `lower_bound` is the least that the
-    // rate allows. `Pace::Server` sends no nudges, and `Pace::Tail` is the default.
+    // rate allows.
     let mut lower_bound = 0.0;
     let mut server_pace = 0.0;
     let mut default_pace = 0.0;
@@ -241,59 +243,95 @@ async fn no_move_is_requested_while_a_member_is_down() {
     assert!(!requests.iter().any(|request| request.was_a_member_down), "{requests:?}");
 }
 
-#[tokio::test]
-async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
+fn four_members_with_ranges_of_8_gib_and_empty_n5() -> World {
     let world = Layout { members: 4, kind: RangeKind::TimeSeries, ranges: 2, range_mib: 8 * 1024 }.settled();
     world.add_host(SimHost::numbered(5));
+    world
+}
+
+#[tokio::test]
+async fn plan_that_raises_the_rate_keeps_the_timeout_of_copies_long() {
+    let cluster = Cluster::simulated(&four_members_with_ranges_of_8_gib_and_empty_n5());
+
+    let plan =
+        cluster.plan_within(Change::add(["n5"]).rate("1500MiB".parse().unwrap()), PATIENCE).await.unwrap();
+
+    // A higher rate would shorten the timeout of a copy. So the plan first sets a time budget: ten times the
+    // time to copy twice the largest range at the old rate. That is 10 × 16 GiB at 16 MiB/s, or 171 minutes.
+    let set = [(TIME_BUDGET, "2h51m0s"), (REBALANCE_RATE, "1.5 GiB"), (RECOVERY_RATE, "1.5 GiB")];
+    let first_steps = set.map(|(name, value)| Step::SetSetting { name: name.into(), value: value.into() });
+    assert!(plan.steps.starts_with(&first_steps), "{plan}");
+}
+
+#[tokio::test]
+async fn scale_out_at_a_raised_rate_restores_the_settings() {
+    let world = four_members_with_ranges_of_8_gib_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     let before = rate_and_balance_settings(&world);
 
     let plan =
         cluster.plan_within(Change::add(["n5"]).rate("1500MiB".parse().unwrap()), PATIENCE).await.unwrap();
-    // The time budget keeps a copy's timeout long: ten times the time to copy twice the largest range at the
-    // old rate. That is 10 × 16 GiB at 16 MiB/s, or 171 minutes.
-    let set = [(TIME_BUDGET, "2h51m0s"), (REBALANCE_RATE, "1.5 GiB"), (RECOVERY_RATE, "1.5 GiB")];
-    let first_steps = set.map(|(name, value)| Step::SetSetting { name: name.into(), value: value.into() });
-    assert!(plan.steps.starts_with(&first_steps), "{plan}");
-
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+
     assert_eq!(rate_and_balance_settings(&world), before);
 }
 
-#[tokio::test]
-async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
+fn four_members_with_dead_n4() -> Cluster {
     let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 4, range_mib: 1 }.settled();
     world.cluster().kill_node(&SimHost::numbered(4).address);
     let until_seen_down = Duration::from_secs(60);
     world.advance(until_seen_down);
-    let cluster = Cluster::simulated(&world);
-    let repair =
-        |rate: &str| cluster.plan_within(Change::remove(["n4"]).gone().rate(rate.parse().unwrap()), PATIENCE);
-
-    // The servers' rate is 16 MiB/s.
-    let slower = repair("8MiB").await.unwrap();
-    assert!(slower.findings.iter().any(|finding| finding.check == "rate-lowered"));
-
-    let faster = repair("64MiB").await.unwrap();
-    cluster.start(faster).await.unwrap().wait().await.unwrap();
+    Cluster::simulated(&world)
 }
 
 #[tokio::test]
-async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
+async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
+    let cluster = four_members_with_dead_n4();
+
+    // The servers' rate is 16 MiB/s.
+    let slower = Change::remove(["n4"]).gone().rate("8MiB".parse().unwrap());
+    let plan = cluster.plan_within(slower, PATIENCE).await.unwrap();
+
+    assert!(plan.findings.iter().any(|finding| finding.check == "rate-lowered"));
+}
+
+#[tokio::test]
+async fn dead_node_can_be_removed_at_a_raised_copy_rate() {
+    let cluster = four_members_with_dead_n4();
+
+    // The servers' rate is 16 MiB/s.
+    let faster = Change::remove(["n4"]).gone().rate("64MiB".parse().unwrap());
+    let plan = cluster.plan_within(faster, PATIENCE).await.unwrap();
+
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+async fn forecast_of_scale_in_with_100_gib_of(kind: RangeKind) -> Forecast {
+    let world = Layout { members: 4, kind, ranges: 200, range_mib: 512 }.settled();
+    let cluster = Cluster::simulated(&world);
+
+    let review =
+        cluster.review(ReviewRequest::new(remove_n4_at(Pace::Tail)).patience(PATIENCE)).await.unwrap();
+    review.forecast.unwrap()
+}
+
+#[tokio::test]
+async fn long_forecast_shows_that_a_higher_rate_would_halve_the_time_for_relational_data() {
+    let forecast = forecast_of_scale_in_with_100_gib_of(RangeKind::Relational).await;
+
+    let at_higher_rate = forecast.faster.as_ref().unwrap().duration;
+    assert!(at_higher_rate * 2 < *forecast.duration.known().unwrap(), "{forecast}");
+    assert!(forecast.to_string().contains("time-series data is not affected"), "{forecast}");
+}
+
+#[tokio::test]
+async fn long_forecast_shows_that_a_higher_rate_would_not_halve_the_time_for_time_series_data() {
+    let forecast = forecast_of_scale_in_with_100_gib_of(RangeKind::TimeSeries).await;
+
     // The rate limits only the copies of relational ranges.
-    for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
-        let world = Layout { members: 4, kind, ranges: 200, range_mib: 512 }.settled();
-        let cluster = Cluster::simulated(&world);
-
-        let review =
-            cluster.review(ReviewRequest::new(remove_n4_at(Pace::Tail)).patience(PATIENCE)).await.unwrap();
-
-        let forecast = review.forecast.unwrap();
-        let faster = forecast.faster.as_ref().unwrap();
-        let halves_the_time = faster.duration * 2 < *forecast.duration.known().unwrap();
-        assert_eq!(halves_the_time, kind == RangeKind::Relational, "{forecast}");
-        assert!(forecast.to_string().contains("time-series data is not affected"), "{forecast}");
-    }
+    let at_higher_rate = forecast.faster.as_ref().unwrap().duration;
+    assert!(at_higher_rate * 2 >= *forecast.duration.known().unwrap(), "{forecast}");
+    assert!(forecast.to_string().contains("time-series data is not affected"), "{forecast}");
 }
 
 #[tokio::test]

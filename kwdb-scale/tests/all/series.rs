@@ -41,57 +41,89 @@ async fn removal_warns(world: &World, check: &str) -> bool {
     plan.findings.iter().any(|finding| finding.check == check)
 }
 
+/// `ts.dedup.rule` says what KWDB does with duplicate time-series rows. If it keeps them, moving a range can
+/// double rows.
 #[tokio::test]
 async fn plan_warns_if_moves_would_double_rows() {
-    // `ts.dedup.rule` says what KWDB does with duplicate time-series rows. If it keeps them, moving a range
-    // can double rows. Without a time-series table, there is nothing to warn of.
-    for (tables, rule) in [(1, "keep.experimental"), (1, "override"), (0, "keep")] {
-        let warns = tables > 0 && rule.starts_with("keep");
-        let world = SeriesCluster { release: "V3.2.1", members: 4, tables }.with_empty_host();
-        world.cluster().set_setting("ts.dedup.rule", rule).unwrap();
-        assert_eq!(removal_warns(&world, "ts-duplicates").await, warns, "{tables} tables, {rule}");
-    }
+    let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 1 }.with_empty_host();
+    world.cluster().set_setting("ts.dedup.rule", "keep.experimental").unwrap();
+
+    assert!(removal_warns(&world, "ts-duplicates").await);
 }
 
 #[tokio::test]
-async fn plan_of_a_scale_out_says_how_disk_space_returns() {
-    for (release, tables) in [("V3.1.0", 1), ("V3.0.0", 1), ("V3.2.1", 0)] {
-        let world = SeriesCluster { release, members: 3, tables }.with_empty_host();
-        let cluster = Cluster::simulated(&world);
-        let plan = cluster.plan(Change::add(["n4"])).await.unwrap();
+async fn plan_does_not_warn_of_doubled_rows_unless_a_time_series_table_keeps_duplicates() {
+    for (tables, rule) in [(1, "override"), (0, "keep")] {
+        let world = SeriesCluster { release: "V3.2.1", members: 4, tables }.with_empty_host();
+        world.cluster().set_setting("ts.dedup.rule", rule).unwrap();
 
-        let findings = format!("{:?}", plan.findings);
+        assert!(!removal_warns(&world, "ts-duplicates").await, "{tables} tables, {rule}");
+    }
+}
 
-        // The note needs a time-series table, whatever the release. It never advises a vacuum, which can
-        // erase rows if a node stops meanwhile.
-        assert_eq!(findings.contains("KWDB frees that space by itself"), tables > 0, "{release}");
+async fn findings_of_adding_n4(world: &World) -> String {
+    let plan = Cluster::simulated(world).plan(Change::add(["n4"])).await.unwrap();
+    format!("{:?}", plan.findings)
+}
+
+#[tokio::test]
+async fn plan_of_a_scale_out_says_that_kwdb_frees_the_space_of_moved_time_series_data() {
+    for release in ["V3.1.0", "V3.0.0"] {
+        let world = SeriesCluster { release, members: 3, tables: 1 }.with_empty_host();
+
+        let findings = findings_of_adding_n4(&world).await;
+
+        assert!(findings.contains("KWDB frees that space by itself"), "{release}");
+
+        // A vacuum is never advised, because it can erase rows if a node stops meanwhile.
         assert!(!findings.contains("VACUUM"), "{findings}");
     }
 }
 
 #[tokio::test]
+async fn plan_of_a_scale_out_says_nothing_of_freeing_space_without_a_time_series_table() {
+    let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 0 }.with_empty_host();
+
+    let findings = findings_of_adding_n4(&world).await;
+
+    assert!(!findings.contains("KWDB frees that space by itself"), "{findings}");
+    assert!(!findings.contains("VACUUM"), "{findings}");
+}
+
+/// Removes n4, which stalls because no remaining node accepts time-series ranges.
+async fn end_of_removal_that_stalls_on_time_series_ranges(world: &World) -> String {
+    for node in 1..=3 {
+        world.cluster().fail_time_series_copies_to(NodeId(node));
+    }
+    let cluster = Cluster::simulated(world);
+    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+    operation.wait().await.unwrap_err();
+
+    format!("{:?}", operation.snapshot().end)
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
-    for release in ["V3.1.0", "V3.2.0"] {
-        let advises = release == "V3.1.0";
-        let world = SeriesCluster { release, members: 4, tables: 2 }.with_empty_host();
-        assert_eq!(removal_warns(&world, "ts-release").await, advises);
+    let world = SeriesCluster { release: "V3.1.0", members: 4, tables: 2 }.with_empty_host();
+    assert!(removal_warns(&world, "ts-release").await);
 
-        // No remaining node accepts time-series ranges, so the removal stalls.
-        for node in 1..=3 {
-            world.cluster().fail_time_series_copies_to(NodeId(node));
-        }
-        let cluster = Cluster::simulated(&world);
-        let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
-        operation.wait().await.unwrap_err();
+    let end = end_of_removal_that_stalls_on_time_series_ranges(&world).await;
+    assert!(end.contains("upgrade to V3.2.0"), "{end}");
+}
 
-        let end = format!("{:?}", operation.snapshot().end);
-        assert_eq!(end.contains("upgrade to V3.2.0"), advises, "{end}");
-    }
+#[tokio::test]
+#[ignore = "slow"]
+async fn neither_plan_nor_stall_advises_an_upgrade_on_v3_2() {
+    let world = SeriesCluster { release: "V3.2.0", members: 4, tables: 2 }.with_empty_host();
+    assert!(!removal_warns(&world, "ts-release").await);
+
+    let end = end_of_removal_that_stalls_on_time_series_ranges(&world).await;
+    assert!(!end.contains("upgrade to V3.2.0"), "{end}");
 }
 
 /// Asserts that a change takes at most half of the time that KWDB needs alone, and as long as forecast.
-async fn assert_requests_halve_the_time(world: &World, change: Change) {
+async fn assert_full_pace_takes_half_as_long_as_kwdb_alone(world: &World, change: Change) {
     let alone = Run::new(world, change.clone().pace(Pace::Server)).await.finish().await.seconds();
     let run = Run::new(world, change.clone().pace(Pace::Full)).await.finish().await;
 
@@ -103,22 +135,30 @@ async fn assert_requests_halve_the_time(world: &World, change: Change) {
     assert!(within_a_factor_of_two.contains(&(run.forecast_seconds / run.seconds())), "{figures}");
 }
 
-/// Nudges ("requests") for time-series ranges at least halve the time that KWDB needs alone.
 #[tokio::test]
-async fn requests_speed_up_a_scale_in_and_a_repair() {
+async fn full_pace_speeds_up_a_scale_in_with_time_series_data() {
     let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 20 }.with_empty_host();
-    assert_requests_halve_the_time(&world, Change::remove(["n4"])).await;
-    assert_requests_halve_the_time(&world, Change::remove(["n4"]).redistribution(Redistribution::OffDuring))
-        .await;
 
-    world.kill("n4");
-    let until_seen_down = Duration::from_secs(30);
-    world.advance(until_seen_down);
-    assert_requests_halve_the_time(&world, Change::remove(["n4"]).gone()).await;
+    assert_full_pace_takes_half_as_long_as_kwdb_alone(&world, Change::remove(["n4"])).await;
+    assert_full_pace_takes_half_as_long_as_kwdb_alone(
+        &world,
+        Change::remove(["n4"]).redistribution(Redistribution::OffDuring),
+    )
+    .await;
 }
 
 #[tokio::test]
-async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
+async fn full_pace_speeds_up_a_repair_with_time_series_data() {
+    let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 20 }.with_empty_host();
+    world.kill("n4");
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
+
+    assert_full_pace_takes_half_as_long_as_kwdb_alone(&world, Change::remove(["n4"]).gone()).await;
+}
+
+#[tokio::test]
+async fn from_v3_2_even_the_slowest_pace_requests_that_time_series_ranges_drop_surplus_replicas() {
     for release in ["V3.1.0", "V3.2.0"] {
         let is_requested = release == "V3.2.0";
         let world = SeriesCluster { release, members: 5, tables: 10 }.with_empty_host();
@@ -127,22 +167,21 @@ async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
         world.cluster().set_replicas_per_range(ZoneTarget::Database("ts".to_owned()), 5);
         world.advance(Duration::from_secs(1800));
 
-        // At `Pace::Server`, an operation normally sends no nudges. From V3.2 on, it does for these ranges.
+        // At `Pace::Server`, an operation otherwise leaves all ranges to KWDB, and sends no requests.
         let run = Run::new(&world, Change::remove(["n5"]).pace(Pace::Server)).await.finish().await;
         assert_eq!(run.series_requests() > 0, is_requested, "{release}");
     }
 }
 
-/// Before V3.2, no time-series range is nudged, even at the fastest pace.
 #[tokio::test]
-async fn no_copy_is_requested_before_v3_2() {
+async fn before_v3_2_even_the_full_pace_requests_no_move_of_a_time_series_range() {
     let world = SeriesCluster { release: "V3.1.0", members: 4, tables: 10 }.with_empty_host();
     let run = Run::new(&world, Change::remove(["n4"]).pace(Pace::Full)).await;
     assert_eq!(run.finish().await.series_requests(), 0);
 }
 
 #[tokio::test]
-async fn no_repair_is_requested_while_it_is_switched_off() {
+async fn repair_requests_time_series_moves_only_while_the_setting_for_dead_nodes_allows_them() {
     let world = Layout { members: 4, kind: RangeKind::TimeSeries, ranges: 300, range_mib: 32 }.settled();
     world.kill("n4");
     let until_seen_down = Duration::from_secs(30);
@@ -152,7 +191,7 @@ async fn no_repair_is_requested_while_it_is_switched_off() {
         let mut run = Run::new(&world, Change::remove(["n4"]).gone().pace(Pace::Full)).await;
 
         // This setting lets KWDB replace the time-series replicas of dead nodes. If it is switched off during
-        // the repair, the nudges for those ranges must end within 5 s.
+        // the repair, the requests for those ranges must end within 5 s.
         run.continue_for_seconds(20).await;
         run.world.cluster().set_setting(TS_DEAD_REBALANCE, &is_on.to_string()).unwrap();
         run.continue_for_seconds(5).await;
@@ -163,11 +202,16 @@ async fn no_repair_is_requested_while_it_is_switched_off() {
     }
 }
 
-/// At full pace, an operation sends requests that make KWDB move ranges before its scanner reaches them.
 #[tokio::test]
-async fn requests_speed_up_a_scale_out_unless_redistribution_is_off() {
+async fn full_pace_speeds_up_a_scale_out_with_time_series_data() {
     let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 40 }.with_empty_host();
-    assert_requests_halve_the_time(&world, Change::add(["n4"])).await;
+
+    assert_full_pace_takes_half_as_long_as_kwdb_alone(&world, Change::add(["n4"])).await;
+}
+
+#[tokio::test]
+async fn scale_out_requests_no_time_series_move_while_redistribution_is_off() {
+    let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 40 }.with_empty_host();
 
     let change = Change::add(["n4"]).pace(Pace::Full).redistribution(Redistribution::OffDuring);
     assert_eq!(Run::new(&world, change).await.finish().await.series_requests(), 0);

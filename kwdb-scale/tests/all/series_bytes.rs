@@ -229,6 +229,12 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
     let shares = format!("n4 {} % / {} %", held.len() * percent_per_range, led * percent_per_range);
     assert!(ending.contains(&shares), "{ending}");
     assert!(ending.contains("send clients to n4"), "{ending}");
+}
+
+#[tokio::test]
+async fn scale_out_ends_by_saying_when_kwdb_frees_the_space_of_moved_ranges() {
+    let world = SeriesCluster { members: 3, ranges: 20 }.with_empty_host();
+    let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
 
     // The old nodes keep the files of the moved ranges. The ending says when KWDB deletes those, and never
     // advises a manual vacuum, which can erase rows.
@@ -236,33 +242,44 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
     assert!(!ending.contains("VACUUM"), "{ending}");
 }
 
-/// The ending of a scale-out gives each node's share of the time-series bytes, and not of the ranges. It
-/// advises moving ranges by hand (the "recipe") only if the uneven part is large for the disk.
-#[tokio::test]
-async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_the_recipe() {
-    // One huge range of 6.25 GiB makes the bytes uneven. That matters only on the small disk.
-    let small = 20;
-    let ample = 2000;
-    for disk_gib in [small, ample] {
-        let config =
-            Config { seed: 1, store_capacity: disk_gib << 30, store_foreign: 0, ..Config::default() };
-        let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 20, range_mib: RANGE_MIB }
-            .settled_with(config);
-        world.cluster().set_series_compression(COMPRESSION.try_into().unwrap());
-        world.add_host(SimHost::numbered(4));
+const SMALL_DISK_GIB: u64 = 20;
+const AMPLE_DISK_GIB: u64 = 2000;
 
-        let table = TableSpec::new("plant", "huge", 1);
-        let bytes_per_range = (100 * RANGE_MIB) << 20;
-        let table = TableSpec { kind: RangeKind::TimeSeries, bytes_per_range, ..table };
-        world.cluster().create_table(table).unwrap();
-        let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
+/// Adds n4 to three members with 20 equal time-series ranges, and one that is 100 times as large.
+async fn ending_of_scale_out_with_one_huge_range(disk_gib: u64) -> String {
+    let config = Config { seed: 1, store_capacity: disk_gib << 30, store_foreign: 0, ..Config::default() };
+    let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 20, range_mib: RANGE_MIB }
+        .settled_with(config);
+    world.cluster().set_series_compression(COMPRESSION.try_into().unwrap());
+    world.add_host(SimHost::numbered(4));
+
+    let table = TableSpec::new("plant", "huge", 1);
+    let bytes_per_range = (100 * RANGE_MIB) << 20;
+    let table = TableSpec { kind: RangeKind::TimeSeries, bytes_per_range, ..table };
+    world.cluster().create_table(table).unwrap();
+    let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
+    ending
+}
+
+#[tokio::test]
+async fn shares_of_time_series_data_count_bytes_and_not_ranges() {
+    for disk_gib in [SMALL_DISK_GIB, AMPLE_DISK_GIB] {
+        let ending = ending_of_scale_out_with_one_huge_range(disk_gib).await;
 
         // The ending gives each node's shares as "held % / led %". The huge range is 100 times each of the
         // 20 others, so the node that leads it leads at least 100 / 120 = 83 % of the bytes.
         let some_node_leads = |percent: u32| ending.contains(&format!("% / {percent} %"));
         assert!((83..=100).any(some_node_leads), "{ending}");
-        assert_eq!(ending.contains("Even out bytes by hand"), disk_gib == small, "{ending}");
     }
+}
+
+#[tokio::test]
+async fn ending_advises_evening_out_bytes_only_if_the_excess_is_large_for_the_disk() {
+    let on_small_disks = ending_of_scale_out_with_one_huge_range(SMALL_DISK_GIB).await;
+    let on_ample_disks = ending_of_scale_out_with_one_huge_range(AMPLE_DISK_GIB).await;
+
+    assert!(on_small_disks.contains("Even out bytes by hand"), "{on_small_disks}");
+    assert!(!on_ample_disks.contains("Even out bytes by hand"), "{on_ample_disks}");
 }
 
 #[tokio::test]

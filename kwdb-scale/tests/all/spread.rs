@@ -256,34 +256,37 @@ struct Balancing {
     first_request: Option<jiff::SignedDuration>,
 }
 
-/// "Move requests" are nudges. `Pace::Server` sends none, `Tail` begins when few ranges are left or their
-/// movement slows down, and `Full` sends them from the start.
+async fn add_n4_and_assert_forecast_holds(world: &World, pace: Pace) -> Balancing {
+    let mut run = Run::add_n4(world, pace).await;
+    let seconds_to_fill = run.seconds_until_n4_is_filled().await;
+    let run = run.finish().await;
+
+    run.assert_forecast_is_within_a_factor_of_two(pace);
+    let first_request = run.time_until_first_request();
+    Balancing { seconds_to_fill, moves: run.moves(), first_request }
+}
+
+/// At a faster pace than `Pace::Server`, an operation sends requests that make KWDB move ranges sooner.
 #[tokio::test]
-async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_forecast() {
+async fn faster_paces_fill_a_new_node_sooner_with_few_extra_moves() {
     let world = three_members(TableSize { ranges: 300, range_mib: 0 });
 
-    let mut results = Vec::new();
-    for pace in [Pace::Server, Pace::Tail, Pace::Full] {
-        let mut run = Run::add_n4(&world, pace).await;
-        let seconds_to_fill = run.seconds_until_n4_is_filled().await;
-        let run = run.finish().await;
-
-        run.assert_forecast_is_within_a_factor_of_two(pace);
-        let first_request = run.time_until_first_request();
-        results.push(Balancing { seconds_to_fill, moves: run.moves(), first_request });
-    }
-
+    let server = add_n4_and_assert_forecast_holds(&world, Pace::Server).await;
+    let tail = add_n4_and_assert_forecast_holds(&world, Pace::Tail).await;
+    let full = add_n4_and_assert_forecast_holds(&world, Pace::Full).await;
+    let results = [server, tail, full];
     println!("{results:?}");
-    let [server, tail, full] = results[..] else { panic!() };
 
-    // Nudges fill n4 sooner, and may cost at most 30 % more moves.
-    assert!(full.seconds_to_fill <= 0.25 * server.seconds_to_fill, "{results:?}");
-    assert!(tail.seconds_to_fill < server.seconds_to_fill, "{results:?}");
-    assert!(full.moves.max(tail.moves) <= 1.3 * server.moves, "{results:?}");
-
+    // `Full` sends requests from the start, and `Tail` only when few ranges are left or their movement slows
+    // down.
     assert!(server.first_request.is_none(), "{results:?}");
     assert!(full.first_request.is_some(), "{results:?}");
     assert!(full.first_request < tail.first_request, "{results:?}");
+
+    // The requests fill n4 sooner, and may cost at most 30 % more moves.
+    assert!(full.seconds_to_fill <= 0.25 * server.seconds_to_fill, "{results:?}");
+    assert!(tail.seconds_to_fill < server.seconds_to_fill, "{results:?}");
+    assert!(full.moves.max(tail.moves) <= 1.3 * server.moves, "{results:?}");
 }
 
 #[tokio::test]
@@ -307,10 +310,10 @@ async fn full_pace_applies_to_balancing_after_replace_and_members() {
     }
 }
 
-/// Adds n4 without nudges (`Pace::Server`) and with them (`Pace::Full`), and sums the results of four random
-/// worlds. Nudges for large ranges must not overlap, and must not make the result much worse.
+/// Adds n4 without requests to move ranges (`Pace::Server`) and with them (`Pace::Full`), and sums the
+/// results of four random worlds.
 #[tokio::test]
-async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_share() {
+async fn full_pace_requests_large_ranges_one_at_a_time_without_doing_much_worse_than_kwdb_alone() {
     let mut server_seconds = 0.0;
     let mut full_seconds = 0.0;
     let mut server_share = 0;
@@ -343,7 +346,7 @@ async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_sha
 }
 
 #[tokio::test]
-async fn rebalance_rate_decides_which_ranges_count_as_large() {
+async fn small_ranges_are_requested_one_at_a_time_if_a_low_rate_makes_their_copies_slow() {
     // At this rate, even a range of 4 MiB takes seconds to copy.
     let world = three_members(TableSize { ranges: 300, range_mib: 4 });
     world.cluster().set_setting(REBALANCE_RATE, "1MiB").unwrap();
@@ -351,46 +354,64 @@ async fn rebalance_rate_decides_which_ranges_count_as_large() {
     let mut run = Run::add_n4(&world, Pace::Full).await;
     run.until_n4_has_replicas(60).await;
 
+    // This is the name of the only table, whatever its size.
     let table = "large";
     assert!(run.count_requests(|r| is_of_table(&r.range, table)) > 0);
-
-    // n4 gets three quarters of 300 ranges, at 4 s each, which makes 900 s.
-    assert!(run.forecast_seconds > 900.0, "{} s", run.forecast_seconds);
-
-    // Ranges that take so long to copy count as large, and are nudged one at a time.
     assert_eq!(run.overlapping_requests(table), 0);
 }
 
 #[tokio::test]
-async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_by_default() {
+async fn forecast_of_a_scale_out_accounts_for_the_rebalance_rate() {
+    let world = three_members(TableSize { ranges: 300, range_mib: 4 });
+    world.cluster().set_setting(REBALANCE_RATE, "1MiB").unwrap();
+
+    let run = Run::add_n4(&world, Pace::Full).await;
+
+    // n4 gets three quarters of 300 ranges, at 4 s each, which makes 900 s.
+    assert!(run.forecast_seconds > 900.0, "{} s", run.forecast_seconds);
+}
+
+/// Returns three members with 200 relational ranges, 60 ranges of the table `series`, and the spare host n4.
+fn v3_1_with_both_kinds_of_ranges() -> World {
     let config = Config { version: "V3.1.0".to_owned(), ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, 3);
     world.add_host(SimHost::numbered(4));
     add_table(&world, "large", RangeKind::Relational, TableSize { ranges: 200, range_mib: 0 });
     add_table(&world, "series", RangeKind::TimeSeries, TableSize { ranges: 60, range_mib: 0 });
+    world
+}
 
-    let mut shares = Vec::new();
-    for pace in [Pace::Server, Pace::Tail, Pace::Full] {
-        let run = Run::add_n4(&world, pace).await.finish().await;
-        shares.push(run.ranges_on_n4("series"));
+impl Run {
+    fn warns_of_a_smaller_time_series_share(&self) -> bool {
+        self.warnings.contains(&"ts-pace".to_owned())
+    }
+}
 
+/// At a faster pace than `Pace::Server`, an operation sends requests that make KWDB move ranges sooner.
+/// Before V3.2, it does so only for relational ranges, which then take the place of time-series ones.
+#[tokio::test]
+async fn before_v3_2_only_the_full_pace_costs_a_new_node_much_of_its_time_series_share() {
+    let world = v3_1_with_both_kinds_of_ranges();
+
+    let server = Run::add_n4(&world, Pace::Server).await.finish().await;
+    let tail = Run::add_n4(&world, Pace::Tail).await.finish().await;
+    let full = Run::add_n4(&world, Pace::Full).await.finish().await;
+
+    for (run, pace) in [(&server, Pace::Server), (&tail, Pace::Tail), (&full, Pace::Full)] {
         assert_eq!(run.series_requests(), 0);
-
-        // The full pace fills n4 with relational ranges. The warning `ts-pace` says that it then gets fewer
-        // time-series ones.
-        assert_eq!(run.warnings.contains(&"ts-pace".to_owned()), pace == Pace::Full);
-        if pace == Pace::Full {
-            assert!(run.requests() > 100, "most of the 200 relational ranges are requested");
-        }
         run.assert_forecast_is_within_a_factor_of_two(pace);
     }
+    assert!(full.requests() > 100, "most of the 200 relational ranges must be requested");
 
-    println!("time-series ranges on the new node: {shares:?}");
-    let [server, tail, full] = shares[..] else { panic!() };
+    assert!(!server.warns_of_a_smaller_time_series_share());
+    assert!(!tail.warns_of_a_smaller_time_series_share());
+    assert!(full.warns_of_a_smaller_time_series_share());
 
     // Of the share that KWDB alone gives n4, `Tail` (the default) keeps 90 %, and `Full` 40 %.
-    assert!(tail * 100 >= server * 90, "{shares:?}");
-    assert!(full * 100 >= server * 40, "{shares:?}");
+    let share = |run: &Run| run.ranges_on_n4("series");
+    let shares = [&server, &tail, &full].map(share);
+    assert!(share(&tail) * 100 >= share(&server) * 90, "{shares:?}");
+    assert!(share(&full) * 100 >= share(&server) * 40, "{shares:?}");
 }
 
 #[tokio::test]
@@ -403,10 +424,7 @@ async fn new_node_gets_its_share_of_a_single_time_series_table() {
 
             // Five ranges have 15 replicas, so an even share of four nodes is 3.75.
             assert!(run.ranges_on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.ranges_on_n4("series"));
-
-            // This release accepts nudges for time-series ranges, so the plan does not warn of a smaller
-            // share.
-            assert!(!run.warnings.contains(&"ts-pace".to_owned()));
+            assert!(!run.warns_of_a_smaller_time_series_share());
         }
     }
 }
@@ -523,7 +541,7 @@ async fn no_move_is_requested_while_a_member_is_down() {
     run.until(|run| run.requests() > before + 10).await;
 }
 
-/// The servers report each nudge as handled, but move nothing. The operation must soon give up nudging.
+/// The servers report each request to move a range as handled, but move nothing.
 #[tokio::test]
 async fn move_requests_stop_if_they_have_no_effect() {
     let world = three_members(TableSize { ranges: 600, range_mib: 0 });
@@ -531,15 +549,17 @@ async fn move_requests_stop_if_they_have_no_effect() {
 
     let run = Run::with(&world, change, Rpc::AnswersWithoutMoving).await.finish().await;
 
-    // If KWDB happens to move a nudged range by itself, one large batch of nudges follows the first round.
-    let first_round = 16;
-    let far_from_all_ranges = 450;
-    let requests = run.requests();
-    assert!((first_round..=far_from_all_ranges).contains(&requests), "{requests}");
-    assert!(run.seconds() > 300.0, "KWDB needs minutes at its own pace: {} s", run.seconds());
-
+    // The requests end within a minute, although the scale-out takes much longer.
     let after_a_minute = run.began + Duration::from_secs(60);
     assert_eq!(run.count_requests(|request| request.at > after_a_minute), 0);
+    assert!(run.seconds() > 300.0, "KWDB needs minutes at its own pace: {} s", run.seconds());
+
+    // The operation first tries 16 ranges. If KWDB happens to move one of those by itself, the requests seem
+    // to work, and one large batch follows.
+    let first_round = 16;
+    let three_quarters_of_the_ranges = 450;
+    let requests = run.requests();
+    assert!((first_round..=three_quarters_of_the_ranges).contains(&requests), "{requests}");
 }
 
 /// A faster pace works by nudges, which need the admin RPC. Without it, the slowest and the fastest pace take

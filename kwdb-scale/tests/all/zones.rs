@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kwdb_scale::core::forecast::{self, DiskUse, Forecast, Measured, Role};
+use kwdb_scale::core::observation::Observation;
 use kwdb_scale::core::rows::Query;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
@@ -14,6 +15,7 @@ const RANGES: u32 = 120;
 const TIME_TO_SETTLE: Duration = Duration::from_secs(3 * 3600);
 
 /// One letter for the zone of each host. The hosts are numbered from n1, members first.
+#[derive(Clone, Copy)]
 struct ZoneLetters<'a> {
     members: &'a str,
     spare: &'a str,
@@ -70,6 +72,37 @@ async fn forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
     (review.plan.unwrap(), review.forecast.unwrap())
 }
 
+/// Runs a change. Returns its forecast, and the cluster as it is once it has settled.
+async fn forecast_and_outcome(world: &World, change: Change) -> (Forecast, Observation) {
+    let cluster = Cluster::simulated(world);
+    let (plan, forecast) = forecast(&cluster, change).await;
+
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    world.advance(TIME_TO_SETTLE);
+    (forecast, cluster.observe().await.unwrap())
+}
+
+#[track_caller]
+fn assert_disk_usage_is_within_three_points(
+    forecast: &Forecast,
+    after: &Observation,
+    zones: ZoneLetters<'_>,
+) {
+    let ZoneLetters { members, spare } = zones;
+
+    // Skip the zone that gains a node. KWDB balances the number of replicas, so bytes need not become
+    // even there.
+    let growing_zone = spare.chars().next();
+    let is_compared = |disk: &DiskUse| disk.role == Role::Stays && zone_of(disk, members) != growing_zone;
+    for disk in forecast.disks.iter().filter(|disk| is_compared(disk)) {
+        let node = after.nodes.get(&disk.node.unwrap()).unwrap();
+        let store = &node.stores.values().next().unwrap().status;
+        let percent_used = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
+        let error = percent_used.abs_diff(disk.after.into());
+        assert!(error <= 3, "{members}+{spare}: {percent_used} %, not {disk:?}");
+    }
+}
+
 /// Runs each change, and compares the forecast disk usage with the real one, to within three percentage
 /// points.
 #[tokio::test]
@@ -79,81 +112,109 @@ async fn disk_forecast_accounts_for_zones() {
     for (members, spare, change) in [
         ("abcabc", "", Change::remove(["n6"])),
         ("abcabcab", "", Change::remove(["n7", "n8"])),
-        ("aabb", "c", Change::add(["n5"])),
         ("abcabc", "a", Change::replace(["n6"], ["n7"])),
     ] {
-        let world = world_in_zones(ZoneLetters { members, spare });
-        let cluster = Cluster::simulated(&world);
-        let (plan, forecast) = forecast(&cluster, change).await;
+        let zones = ZoneLetters { members, spare };
 
-        cluster.start(plan).await.unwrap().wait().await.unwrap();
-        world.advance(TIME_TO_SETTLE);
-        let after = cluster.observe().await.unwrap();
+        let (forecast, after) = forecast_and_outcome(&world_in_zones(zones), change).await;
 
-        // Skip the zone that gains a node. KWDB balances the number of replicas, so bytes need not become
-        // even there.
-        let growing_zone = spare.chars().next();
-        let is_compared = |disk: &DiskUse| disk.role == Role::Stays && zone_of(disk, members) != growing_zone;
-        for disk in forecast.disks.iter().filter(|disk| is_compared(disk)) {
-            let store = &after.nodes[&disk.node.unwrap()].stores.values().next().unwrap().status;
-            let percent_used = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
-            let error = percent_used.abs_diff(disk.after.into());
-            assert!(error <= 3, "{members}+{spare}: {percent_used} %, not {disk:?}");
-        }
-
-        // The only node of a new zone receives all the bytes that move.
-        let adds_a_zone = spare == "c";
-        if adds_a_zone {
-            let host = format!("n{}", members.len() + 1);
-            let store = &after.nodes[&world.node_on(&host).unwrap()].stores.values().next().unwrap().status;
-            let ratio = *forecast.bytes.known().unwrap() as f64 / store.used.unwrap() as f64;
-            let roughly_equal = 0.8..1.25;
-            assert!(roughly_equal.contains(&ratio), "{members}+{spare}: {ratio}");
-        }
+        assert_disk_usage_is_within_three_points(&forecast, &after, zones);
     }
 }
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_replicas() {
-    let majority = "locality-majority";
-    let moves = "locality-moves";
-    let not_shown = None;
+async fn forecast_accounts_for_a_new_zone() {
+    // Each letter is the zone of one host.
+    let zones = ZoneLetters { members: "aabb", spare: "c" };
+    let world = world_in_zones(zones);
 
-    // Each letter is the zone of one host. With only two zones left, one holds two of a range's three
-    // replicas (`majority`). If a zone comes or goes, replicas move between zones (`moves`).
-    for (members, spare, change, shown, other_findings) in [
-        ("abcabc", "", Change::remove(["n6"]), Some("zone=c 2 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[][..]),
-        (
-            "aaabbc",
-            "",
-            Change::remove(["n6"]),
-            Some("zone=c 1 → 0, zone=a 3 → 3, zone=b 2 → 2"),
-            &[majority, moves],
-        ),
-        // One of the two zones has a majority already.
-        ("aaabbb", "", Change::remove(["n6"]), Some("zone=b 3 → 2, zone=a 3 → 3"), &[]),
-        ("aabb", "c", Change::add(["n5"]), Some("zone=c 0 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[moves]),
-        // Zones are shown only if there are several, and one of them has several members.
-        ("aaaa", "a", Change::add(["n5"]), not_shown, &[]),
-        ("abcd", "e", Change::add(["n5"]), not_shown, &[]),
+    let (forecast, after) = forecast_and_outcome(&world, Change::add(["n5"])).await;
+
+    assert_disk_usage_is_within_three_points(&forecast, &after, zones);
+
+    // The only node of a new zone receives all the bytes that move.
+    let store = &after.nodes[&world.node_on("n5").unwrap()].stores.values().next().unwrap().status;
+    let ratio = *forecast.bytes.known().unwrap() as f64 / store.used.unwrap() as f64;
+    let roughly_equal = 0.8..1.25;
+    assert!(roughly_equal.contains(&ratio), "{ratio}");
+}
+
+async fn plan_in_zones(zones: ZoneLetters<'_>, change: Change) -> Plan {
+    Cluster::simulated(&world_in_zones(zones)).plan_within(change, PATIENCE).await.unwrap()
+}
+
+fn message_of<'a>(plan: &'a Plan, check: &str) -> Option<&'a str> {
+    plan.findings.iter().find(|it| it.check == check).map(|it| it.message.as_str())
+}
+
+#[track_caller]
+fn assert_shows_members_per_zone(plan: &Plan, zones: &str) {
+    assert_eq!(message_of(plan, "localities").unwrap(), format!("members of each zone: {zones}"));
+}
+
+fn warns_of_a_majority_in_one_zone(plan: &Plan) -> bool {
+    message_of(plan, "locality-majority").is_some()
+}
+
+#[track_caller]
+fn announces_moves_between_zones(plan: &Plan) -> bool {
+    let announces = message_of(plan, "locality-moves").is_some();
+
+    // `regrowth` is the warning that a pause does not stop those moves.
+    assert_eq!(plan.regrowth().is_some(), announces, "{plan}");
+    announces
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn plan_that_keeps_all_zones_only_shows_their_members() {
+    // Each letter is the zone of one host.
+    for (members, shown) in [
+        ("abcabc", "zone=c 2 → 1, zone=a 2 → 2, zone=b 2 → 2"),
+        // One of the two zones has a majority of each range's replicas already.
+        ("aaabbb", "zone=b 3 → 2, zone=a 3 → 3"),
     ] {
-        let world = world_in_zones(ZoneLetters { members, spare });
-        let plan = Cluster::simulated(&world).plan_within(change, PATIENCE).await.unwrap();
+        let plan = plan_in_zones(ZoneLetters { members, spare: "" }, Change::remove(["n6"])).await;
 
-        let message =
-            |check: &str| plan.findings.iter().find(|it| it.check == check).map(|it| it.message.clone());
-        assert_eq!(message("localities"), shown.map(|zones| format!("members of each zone: {zones}")));
-        for check in [majority, moves] {
-            assert_eq!(
-                message(check).is_some(),
-                other_findings.contains(&check),
-                "{members}+{spare}: {plan}"
-            );
-        }
+        assert_shows_members_per_zone(&plan, shown);
+        assert!(!warns_of_a_majority_in_one_zone(&plan), "{plan}");
+        assert!(!announces_moves_between_zones(&plan), "{plan}");
+    }
+}
 
-        // `regrowth` is the warning that a pause does not stop those moves.
-        assert_eq!(plan.regrowth().is_some(), other_findings.contains(&moves));
+#[tokio::test]
+#[ignore = "slow"]
+async fn plan_that_removes_the_third_zone_warns_of_a_majority_in_one_zone() {
+    // Each letter is the zone of one host. With two zones left, one holds two of a range's three replicas.
+    let plan = plan_in_zones(ZoneLetters { members: "aaabbc", spare: "" }, Change::remove(["n6"])).await;
+
+    assert_shows_members_per_zone(&plan, "zone=c 1 → 0, zone=a 3 → 3, zone=b 2 → 2");
+    assert!(warns_of_a_majority_in_one_zone(&plan), "{plan}");
+    assert!(announces_moves_between_zones(&plan), "{plan}");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn plan_that_adds_a_third_zone_announces_moves_between_zones() {
+    // Each letter is the zone of one host.
+    let plan = plan_in_zones(ZoneLetters { members: "aabb", spare: "c" }, Change::add(["n5"])).await;
+
+    assert_shows_members_per_zone(&plan, "zone=c 0 → 1, zone=a 2 → 2, zone=b 2 → 2");
+    assert!(!warns_of_a_majority_in_one_zone(&plan), "{plan}");
+    assert!(announces_moves_between_zones(&plan), "{plan}");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn plan_says_nothing_of_zones_if_all_nodes_share_one_or_each_has_its_own() {
+    // Each letter is the zone of one host.
+    for (members, spare) in [("aaaa", "a"), ("abcd", "e")] {
+        let plan = plan_in_zones(ZoneLetters { members, spare }, Change::add(["n5"])).await;
+
+        assert_eq!(message_of(&plan, "localities"), None);
+        assert!(!warns_of_a_majority_in_one_zone(&plan), "{plan}");
+        assert!(!announces_moves_between_zones(&plan), "{plan}");
     }
 }
 
@@ -198,25 +259,28 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
     assert!(percent_with_logs.abs_diff(percent_without_logs) <= tolerance_in_points);
 }
 
+async fn replacement_of_n3_warns_of_the_zone(cluster: &Cluster, spare: &str) -> bool {
+    let plan = cluster.plan(Change::replace(["n3"], [spare]).gone()).await.unwrap();
+    message_of(&plan, "locality-kept").is_some()
+}
+
 #[tokio::test]
 async fn repair_warns_of_a_spare_in_another_zone_even_after_gossip_has_forgotten_the_node() {
-    // n3 is in zone c, and is the last node there in the second and third cluster. The first spare is in zone
-    // a, and the second in zone c.
-    for (members, elsewhere, same_zone) in
+    // Each letter is the zone of one host, so n3 is always in zone c.
+    for (members, spare_in_a, spare_in_c) in
         [("abcabc", "n7", "n8"), ("abcd", "n5", "n6"), ("abcab", "n6", "n7")]
     {
         let world = world_in_zones(ZoneLetters { members, spare: "ac" });
         let cluster = Cluster::simulated(&world);
         world.kill("n3");
 
-        // Gossip forgets the dead node as the hours pass. `locality-kept` is the warning about the zone.
+        // Gossip forgets the dead node as the hours pass.
         for hours in [1, 2] {
             world.advance(Duration::from_secs(hours * 3600));
-            for spare in [elsewhere, same_zone] {
-                let plan = cluster.plan(Change::replace(["n3"], [spare]).gone()).await.unwrap();
-                let warns = plan.findings.iter().any(|finding| finding.check == "locality-kept");
-                assert_eq!(warns, spare == elsewhere, "{spare} for {members}, after {hours} more hours");
-            }
+
+            let case = format!("{members}, after {hours} more hours");
+            assert!(replacement_of_n3_warns_of_the_zone(&cluster, spare_in_a).await, "{case}");
+            assert!(!replacement_of_n3_warns_of_the_zone(&cluster, spare_in_c).await, "{case}");
         }
     }
 }
