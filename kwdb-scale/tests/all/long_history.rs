@@ -59,36 +59,74 @@ async fn record_removal(world: &World, host: &str) -> Removal {
     }
 }
 
-#[tokio::test]
-async fn old_finished_journals_are_read_only_where_they_matter() {
-    let world = World::started(6);
-    let removal_of_n6 = record_removal(&world, "n6").await;
-    let removal_of_n5 = record_removal(&world, "n5").await;
+/// A cluster from which n6 and n5 were removed, with many journals of finished operations.
+struct LongHistory {
+    cluster: Cluster,
+    journals: Arc<Watched>,
+    /// No journal records this removal, until a test writes one.
+    removal_of_n6: Removal,
+    _dir: tempfile::TempDir,
+}
 
-    // The oldest journal, 100, is unfinished, and many finished ones follow it. 101 is left free for later.
-    let dir = tempfile::tempdir().unwrap();
-    let journals = Arc::new(Watched { files: FileJournals::in_dir(dir.path()), opened: Mutex::default() });
-    let write = |id: &str, text: &str| std::fs::write(journals.files.path(id), text).unwrap();
-    write("100", &removal_of_n6.interrupted);
-    for id in 102..130 {
-        write(&id.to_string(), &removal_of_n5.done);
+impl LongHistory {
+    async fn with_finished_journals(ids: std::ops::Range<u32>) -> Self {
+        let world = World::started(6);
+        let removal_of_n6 = record_removal(&world, "n6").await;
+        let removal_of_n5 = record_removal(&world, "n5").await;
+
+        let dir = tempfile::tempdir().unwrap();
+        let journals =
+            Arc::new(Watched { files: FileJournals::in_dir(dir.path()), opened: Mutex::default() });
+        let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
+
+        let history = Self { cluster, journals, removal_of_n6, _dir: dir };
+        for id in ids {
+            history.write_journal(&id.to_string(), &removal_of_n5.done);
+        }
+        history
     }
 
-    // Everyday calls find the unfinished one, but do not open an old finished one such as 105.
-    let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
-    let review = cluster.review(Change::remove(["n4"])).await.unwrap();
+    fn write_journal(&self, id: &str, text: &str) {
+        std::fs::write(self.journals.files.path(id), text).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn everyday_calls_find_an_old_unfinished_journal_without_opening_old_finished_ones() {
+    let history = LongHistory::with_finished_journals(102..130).await;
+    history.write_journal("100", &history.removal_of_n6.interrupted);
+    let cluster = &history.cluster;
+
+    let _review = cluster.review(Change::remove(["n4"])).await.unwrap();
     cluster.status().await.unwrap();
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+
     assert_eq!(cluster.unfinished().await.unwrap().len(), 1, "journal 100 is found");
-    assert!(!journals.opened.lock().unwrap().contains(&"105".to_owned()));
+    let old_finished_journal = "105".to_owned();
+    assert!(!history.journals.opened.lock().unwrap().contains(&old_finished_journal));
+}
 
-    // An old journal shows that another operation has finished the plan of journal 100. It must be read, so
-    // that 100 no longer counts as unfinished.
-    write(&format!("101-scale-in-{}", removal_of_n6.plan_id), &removal_of_n6.done);
-    assert!(cluster.unfinished().await.unwrap().is_empty());
+#[tokio::test]
+async fn interrupted_operation_is_not_unfinished_if_an_old_journal_has_finished_its_plan() {
+    let history = LongHistory::with_finished_journals(102..130).await;
+    let removal = &history.removal_of_n6;
+    history.write_journal("100", &removal.interrupted);
+    assert_eq!(history.cluster.unfinished().await.unwrap().len(), 1);
 
-    // Now only an old finished journal records the stop of n6.
-    std::fs::remove_file(journals.files.path("100")).unwrap();
-    assert!(cluster.details(&review.observation).await.stopped.contains(&NodeId(6)));
+    history.write_journal(&format!("101-scale-in-{}", removal.plan_id), &removal.done);
+
+    assert!(history.cluster.unfinished().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn stop_of_a_node_is_known_even_if_only_an_old_finished_journal_records_it() {
+    let history = LongHistory::with_finished_journals(102..130).await;
+    let observation = history.cluster.review(Change::remove(["n4"])).await.unwrap().observation;
+    let removal = &history.removal_of_n6;
+    history.write_journal(&format!("101-scale-in-{}", removal.plan_id), &removal.done);
+
+    let details = history.cluster.details(&observation).await;
+
+    assert!(details.stopped.contains(&NodeId(6)));
 }

@@ -159,15 +159,15 @@ fn announces_stop(record: &Record) -> bool {
 }
 
 #[tokio::test]
-async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
-    // The test store's lease lasts 20 s, which is too short for an action, so the removal succeeds only by
-    // extending it. The store itself asserts that each extension is given back before the next.
+async fn removal_succeeds_with_a_short_lease_that_can_be_extended() {
+    // The lock has a lease of 20 s, which is too short for an action. It can be extended, but panics unless
+    // the operation has shortened it again since the last extension.
     let no_fault: BeforeEachRecord = |_, _, _| {};
 
     let (store, result) = remove_n5_with(no_fault).await;
 
     result.unwrap();
-    assert!(store.state().is_released);
+    assert!(store.state().is_released, "the lock must be released at the end");
 }
 
 /// The lock's lease must outlast each action, or a second operation could start in the middle of one.
@@ -184,9 +184,11 @@ async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs(
     result.unwrap();
 }
 
+/// If a member fails while five shrink to four, KWDB drops live replicas. The operation's guard prevents
+/// that: it recommissions the leaving node, which clears its decommission mark.
 #[tokio::test(start_paused = true)]
 async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
-    // In each script, node 2 dies as soon as the leaving node is marked.
+    // In each script, n2 dies as soon as the leaving n5 is marked, and the journal fails in its own way.
     let journal_hangs: BeforeEachRecord = |state, record, world| {
         if ends_mark_step(record) {
             state.journal_hangs = true;
@@ -286,7 +288,7 @@ async fn no_action_begins_while_the_lease_is_expired_or_lost() {
 /// If the lock's lease has expired and been renewed (a "lapse"), others may have changed the cluster
 /// meanwhile. So the operation must look again before it performs an action that it had decided on.
 #[tokio::test]
-async fn action_from_before_a_lapse_is_decided_again() {
+async fn node_that_is_recommissioned_during_a_lapse_of_the_lease_is_not_stopped() {
     // The lease lapses just before n5 is to be stopped. Meanwhile someone recommissions n5 through n2, so n5
     // must keep running.
     let (store, result) = remove_n5_with(|state, record, world| {
@@ -299,8 +301,11 @@ async fn action_from_before_a_lapse_is_decided_again() {
     .await;
     assert!(result.is_err());
     assert!(store.is_n5_running());
+}
 
-    // If nothing has changed during the lapse, the operation finishes.
+#[tokio::test]
+async fn operation_finishes_if_nothing_has_changed_during_a_lapse_of_the_lease() {
+    // The lock's lease expires and is renewed once, just before n5 is to be stopped.
     let only_lapses: BeforeEachRecord = |state, record, _| {
         if announces_stop(record) {
             state.lapses = 1;
@@ -364,10 +369,9 @@ async fn status_reads_a_finished_journal_only_once() {
     assert_eq!(*journals.opened.lock().unwrap(), opened);
 }
 
-/// "Replica" here means an instance of a service. It shares the lock with another instance, but has no shared
-/// store, so it can neither follow nor pause that instance's operation.
+/// Two instances of a service share a lock. Events and requests to pause would need a shared store.
 #[tokio::test]
-async fn replica_that_shares_only_the_lock_says_that_it_cannot_follow() {
+async fn instance_without_a_shared_store_cannot_follow_or_pause_the_operation_of_another() {
     let world = World::started(4);
     let past = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
 

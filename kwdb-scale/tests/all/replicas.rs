@@ -1,4 +1,4 @@
-//! Two replicas of a service that share a store.
+//! Two instances of a service that share a store.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ const SECONDS_TO_LOSE_LEASE: u64 = 21;
 
 struct Site {
     world: World,
-    /// The handle of the first replica.
+    /// The handle of the first instance.
     store: MemStore,
-    /// Two replicas of a service, each with its own connection to the store.
+    /// Two instances of a service, each with its own connection to the store.
     first: Cluster,
     second: Cluster,
 }
 
 impl Site {
     /// Starts six nodes, of which KWDB needs minutes to empty one. No range drops replicas meanwhile.
-    async fn with_two_services() -> Self {
+    async fn with_two_instances() -> Self {
         let world = World::started(6);
         world.cluster().create_table(TableSpec::new("app", "rows", 200)).unwrap();
         world.advance(Duration::from_secs(900));
@@ -37,8 +37,8 @@ impl Site {
         Self { world, store, first, second }
     }
 
-    /// Starts a scale-in on the first replica, and returns when it only waits.
-    async fn start_removing_n6(&self) -> Operation {
+    /// Starts a scale-in on the first instance, and returns when it only waits.
+    async fn start_removing_n6_on_first(&self) -> Operation {
         let plan = self.first.plan_within(Change::remove(["n6"]).pace(Pace::Server), PATIENCE).await.unwrap();
         let operation = self.first.start(plan).await.unwrap();
         self.let_run_for_seconds(&operation, 10).await;
@@ -55,7 +55,7 @@ impl Site {
 
     /// Runs an operation only to get a snapshot, and returns that as the first event of another one.
     async fn make_valid_first_event(&self) -> String {
-        let operation = self.start_removing_n6().await;
+        let operation = self.start_removing_n6_on_first().await;
         let mut snapshot = operation.snapshot();
         snapshot.id = "the next operation".to_owned();
         let line = Event::Snapshot(snapshot).to_json().to_string();
@@ -72,12 +72,11 @@ impl Site {
     }
 }
 
-/// "Replica" here means an instance of a service. `first` runs a scale-in, and `second` sees and pauses it
-/// through the shared store.
 #[tokio::test(start_paused = true)]
-async fn replica_sees_and_pauses_the_operation_of_the_other() {
-    let site = Site::with_two_services().await;
-    let operation = site.start_removing_n6().await;
+async fn instance_can_pause_the_operation_of_another() {
+    // Two instances of a service, `first` and `second`, share a store. The first runs a scale-in.
+    let site = Site::with_two_instances().await;
+    let operation = site.start_removing_n6_on_first().await;
     assert_eq!(site.second.progress().await.unwrap().unwrap().id, operation.id());
     assert!(site.is_n6_marked());
 
@@ -91,9 +90,8 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
 /// `follow` streams the events of another instance's operation through the shared store. If that instance has
 /// the lock but has written no event yet, `follow` waits for the first one.
 #[tokio::test(start_paused = true)]
-async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
-    let site = Site::with_two_services().await;
-
+async fn follow_waits_for_the_first_event_of_an_instance_that_has_just_taken_the_lock() {
+    let site = Site::with_two_instances().await;
     let first_line = site.make_valid_first_event().await;
 
     // Imitate an instance that takes the lock, and writes its first event 1.5 s later.
@@ -103,10 +101,22 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
         site.store.append_events(&[first_line]).await.unwrap();
     };
     let (followed, ()) = tokio::join!(site.second.follow(), write_late);
-    let mut events = followed.unwrap().expect("the holder runs an operation");
 
-    // When the shared store fails, the events end with one warning.
+    assert!(followed.unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn followed_events_end_with_one_warning_if_the_shared_store_fails() {
+    let site = Site::with_two_instances().await;
+    let first_line = site.make_valid_first_event().await;
+
+    // Imitate an instance that runs an operation, and follow that from the second instance.
+    let _lock = site.store.acquire("another instance").await.unwrap();
+    site.store.append_events(&[first_line]).await.unwrap();
+    let mut events = site.second.follow().await.unwrap().unwrap();
+
     site.store.fail_during(site.next_seconds(3600));
+
     let mut warnings = Vec::new();
     while let Some(event) = events.next().await {
         warnings.extend(event.warning().map(|warning| warning.kind));
@@ -115,9 +125,9 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replaced_holder_reports_no_state_and_points_to_the_status() {
-    let site = Site::with_two_services().await;
-    let first_run = site.start_removing_n6().await;
+async fn instance_that_has_lost_its_operation_to_another_only_advises_reading_the_status() {
+    let site = Site::with_two_instances().await;
+    let first_run = site.start_removing_n6_on_first().await;
 
     // The first instance is cut off from the shared store until its lock expires. The second then resumes the
     // operation.
@@ -136,8 +146,8 @@ async fn replaced_holder_reports_no_state_and_points_to_the_status() {
 /// until the store is back.
 #[tokio::test(start_paused = true)]
 async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
-    let site = Site::with_two_services().await;
-    let operation = site.start_removing_n6().await;
+    let site = Site::with_two_instances().await;
+    let operation = site.start_removing_n6_on_first().await;
     let outage_seconds = 20 * 60;
     site.store.fail_during(site.next_seconds(outage_seconds));
 
@@ -153,8 +163,8 @@ async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_that_falls_due_in_an_outage_happens_after_it() {
-    let site = Site::with_two_services().await;
-    let operation = site.start_removing_n6().await;
+    let site = Site::with_two_instances().await;
+    let operation = site.start_removing_n6_on_first().await;
     let outage_seconds = 60;
     site.store.fail_during(site.next_seconds(outage_seconds));
     let during_outage = site.world.now() + Duration::from_secs(45);
@@ -191,8 +201,8 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
     ];
 
     for (disturb, why) in cases {
-        let site = Site::with_two_services().await;
-        let operation = site.start_removing_n6().await;
+        let site = Site::with_two_instances().await;
+        let operation = site.start_removing_n6_on_first().await;
         site.store.fail_during(site.next_seconds(3600));
         site.let_run_for_seconds(&operation, 50).await;
         disturb(&site.world);
@@ -206,8 +216,8 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_the_store() {
     for seconds_into_outage in [1, 25, 50] {
-        let site = Site::with_two_services().await;
-        let operation = site.start_removing_n6().await;
+        let site = Site::with_two_instances().await;
+        let operation = site.start_removing_n6_on_first().await;
         site.store.fail_during(site.next_seconds(300));
         site.let_run_for_seconds(&operation, seconds_into_outage).await;
 
@@ -219,7 +229,7 @@ async fn shutdown_does_not_wait_for_the_store() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
-    let site = Site::with_two_services().await;
+    let site = Site::with_two_instances().await;
     site.world.kill("n6");
     let plan = site.first.plan_within(Change::remove(["n6"]).gone(), PATIENCE).await.unwrap();
     let repair = site.first.start(plan).await.unwrap();
@@ -231,14 +241,14 @@ async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
     assert!(stopped.to_string().contains("--journal DIR"), "{stopped}");
 }
 
-/// A local repair keeps its own journals, and uses the shared store only for the lock. Tokio's paused clock
-/// is separate from the simulated one, so the test advances both.
+/// The repair uses the shared store only for the lock. Tokio's paused clock is separate from the simulated
+/// one, so the test advances both.
 #[tokio::test(start_paused = true)]
-async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_loss() {
-    let site = Site::with_two_services().await;
+async fn repair_with_local_journals_holds_the_shared_lock_if_it_can_but_does_not_need_it() {
+    let site = Site::with_two_instances().await;
     let builder = ClusterBuilder::simulated(&site.world).store(site.store.clone());
     let local = builder.journals(Arc::new(MemJournals::default())).build().await.unwrap();
-    let other = site.store.connect();
+    let other_process = site.store.connect();
 
     // The repair starts without the lock, because the store is down.
     site.world.kill("n6");
@@ -252,12 +262,12 @@ async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_los
     site.let_run_for_seconds(&repair, outage_seconds + 1).await;
     tokio::time::advance(Duration::from_secs(1)).await;
     site.let_run_for_seconds(&repair, 5).await;
-    assert!(other.acquire("a scale-out").await.is_err());
+    assert!(other_process.acquire("a scale-out").await.is_err());
 
     // The repair loses the lock to another process, and still finishes.
     site.store.cut_off_during(site.next_seconds(30));
     site.let_run_for_seconds(&repair, SECONDS_TO_LOSE_LEASE).await;
-    let _taken = other.acquire("a scale-out").await.unwrap();
+    let _taken = other_process.acquire("a scale-out").await.unwrap();
     site.let_run_for_seconds(&repair, 10).await;
     tokio::time::advance(Duration::from_secs(1)).await;
     repair.wait().await.unwrap();
