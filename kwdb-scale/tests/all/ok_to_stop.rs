@@ -49,6 +49,7 @@ async fn ask_while_range_status_fails(world: &World, calls: Which, kind: PortErr
 #[tokio::test]
 async fn answer_is_no_until_the_restarted_node_has_caught_up() {
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
+        // Of three members, n3 has just restarted. Until it has caught up, writes need both n1 and n2.
         let world = n3_lags_on_five_ranges(kind);
         let cluster = Cluster::simulated(&world);
         assert_eq!(unwritable_ranges_without(&world, "n2"), 5);
@@ -56,7 +57,6 @@ async fn answer_is_no_until_the_restarted_node_has_caught_up() {
         let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
         assert!(!answer.is_yes(), "{answer}");
         assert!(answer.to_string().contains("node 3 is catching up on 5 ranges"), "{answer}");
-        assert!(cluster.ok_to_stop(["n3"]).await.unwrap().is_yes(), "no range needs the node that lags");
 
         let briefly = StopRequest::new(["n2"]).patience(Duration::from_secs(30));
         assert!(!cluster.ok_to_stop(briefly).await.unwrap().is_yes(), "n3 needs minutes to catch up");
@@ -65,6 +65,16 @@ async fn answer_is_no_until_the_restarted_node_has_caught_up() {
         let wait = async move { cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE)).await };
         assert!(tokio::spawn(wait).await.unwrap().unwrap().is_yes());
         assert_eq!(unwritable_ranges_without(&world, "n2"), 0);
+    }
+}
+
+#[tokio::test]
+async fn node_that_is_catching_up_may_itself_stop() {
+    for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
+        let world = n3_lags_on_five_ranges(kind);
+        let cluster = Cluster::simulated(&world);
+
+        assert!(cluster.ok_to_stop(["n3"]).await.unwrap().is_yes(), "no range needs the node that lags");
     }
 }
 
@@ -111,10 +121,10 @@ async fn answer_says_if_catching_up_cannot_be_tested() {
     }
 }
 
-/// Whether replicas have caught up is read from the ranges' status. If every member denies access to that,
-/// the answer can still be yes. Any other failure means no, and so does a single denial.
+/// The status of ranges shows whether replicas have caught up. A failure to read it is tolerated only if
+/// every member denies access, which is not so in these cases.
 #[tokio::test]
-async fn any_other_failure_of_the_test_means_no() {
+async fn answer_is_no_if_reading_the_status_of_ranges_fails() {
     let world = World::started(3);
     // The answer then says "whether the other replicas have caught up is unknown".
     for (calls, kind) in [
@@ -205,24 +215,31 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
     assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
 }
 
+fn members_with_a_small_table(members: u16) -> World {
+    Layout { members, kind: RangeKind::Relational, ranges: 20, range_mib: 1 }.settled()
+}
+
+fn begin_decommission(world: &World, leaving: NodeId) {
+    world.cluster().decommission(&SimHost::numbered(1).address, &[leaving]).unwrap();
+    let until_members_see_mark = Duration::from_secs(2);
+    world.advance(until_members_see_mark);
+}
+
 #[tokio::test]
 async fn answer_is_no_while_a_removal_needs_every_member() {
-    // The last node is marked. Of five members it is live, and the system ranges shrink from five replicas to
-    // three. Of four it is dead, and its ranges are under-replicated.
-    let all_live = None;
-    let n4_dead = Some("n4");
-    for (members, dead_host) in [(5, all_live), (4, n4_dead)] {
-        let world = Layout { members, kind: RangeKind::Relational, ranges: 20, range_mib: 1 }.settled();
+    // While five members shrink to four, the system ranges drop two of their five replicas.
+    let shrinking = members_with_a_small_table(5);
+    begin_decommission(&shrinking, NodeId(5));
+
+    // While a dead node is removed, its ranges lack a replica.
+    let under_replicated = members_with_a_small_table(4);
+    under_replicated.kill("n4");
+    let until_seen_down = Duration::from_secs(30);
+    under_replicated.advance(until_seen_down);
+    begin_decommission(&under_replicated, NodeId(4));
+
+    for (world, leaving) in [(shrinking, NodeId(5)), (under_replicated, NodeId(4))] {
         let cluster = Cluster::simulated(&world);
-        let leaving = NodeId(members.into());
-        if let Some(host) = dead_host {
-            world.kill(host);
-            let until_seen_down = Duration::from_secs(30);
-            world.advance(until_seen_down);
-        }
-        world.cluster().decommission(&SimHost::numbered(1).address, &[leaving]).unwrap();
-        let until_members_see_mark = Duration::from_secs(2);
-        world.advance(until_members_see_mark);
 
         let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
         assert!(!answer.is_yes(), "{answer}");

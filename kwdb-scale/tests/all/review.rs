@@ -21,17 +21,24 @@ fn patient(change: Change) -> ReviewRequest<'static> {
 }
 
 #[tokio::test]
-async fn review_returns_a_plan_and_forecast_or_the_same_refusals_as_plan() {
+async fn review_of_a_possible_change_has_a_plan_and_a_forecast() {
     let cluster = Cluster::simulated(&World::started(4));
 
     let review = cluster.review(patient(Change::remove(["n4"]))).await.unwrap();
+
     assert!(review.forecast.is_some());
     assert!(review.cures.is_empty());
     assert!(review.first.is_none(), "no operation has to end before this change");
     assert_eq!(review.findings(), review.plan.as_ref().unwrap().findings);
+}
 
+#[tokio::test]
+async fn review_of_a_refused_change_has_the_same_findings_and_cures_as_the_error_of_plan() {
+    let cluster = Cluster::simulated(&World::started(4));
     let too_many = Change::remove(["n3", "n4"]);
+
     let review = cluster.review(too_many.clone()).await.unwrap();
+
     assert!(review.plan.is_none());
     assert!(review.forecast.is_none());
     let Err(Error::Refused(refusal)) = cluster.plan(too_many).await else {
@@ -41,21 +48,33 @@ async fn review_returns_a_plan_and_forecast_or_the_same_refusals_as_plan() {
     assert_eq!(review.cures, refusal.cures);
 }
 
-#[tokio::test]
-async fn review_names_the_unfinished_operation_to_resume_or_to_undo_first() {
+async fn interrupted_removal_of_n6_with_spare_n7() -> (World, Cluster, kwdb_scale::Past) {
     let world = World::started(6);
     world.add_host(SimHost::numbered(7));
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n6"]), After::Mark).await;
-    let review = cluster.review(Change::add(["n7"])).await.unwrap();
-    assert_eq!(review.first, Some(Cure::Resume(past.id().to_owned())));
+    (world, cluster, past)
+}
 
-    // A repair does not wait for the unfinished scale-in, but ends it first. `gives_way` lists what it ends.
+#[tokio::test]
+async fn review_of_a_scale_out_names_the_unfinished_operation_to_resume_first() {
+    let (_, cluster, past) = interrupted_removal_of_n6_with_spare_n7().await;
+
+    let review = cluster.review(Change::add(["n7"])).await.unwrap();
+
+    assert_eq!(review.first, Some(Cure::Resume(past.id().to_owned())));
+}
+
+#[tokio::test]
+async fn review_of_a_repair_names_the_unfinished_operation_that_it_would_undo() {
+    let (world, cluster, past) = interrupted_removal_of_n6_with_spare_n7().await;
     world.cluster().kill_node(&SimHost::numbered(2).address);
     world.advance(Duration::from_secs(1));
+
     let mut waits = 0;
     let repair = ReviewRequest::new(Change::replace(["n2"], ["n7"]).gone()).patience(PATIENCE);
     let review = cluster.review(repair.on_wait(|_| waits += 1)).await.unwrap();
+
     assert!(waits > 0, "the review must wait until the liveness of n2 has expired");
     assert_eq!(Vec::from_iter(review.gives_way.iter().map(|past| past.id())), [past.id()]);
 }
@@ -155,7 +174,7 @@ async fn unreadable_journal_fails_with_journal_damaged() {
 }
 
 #[tokio::test]
-async fn resume_options_set_the_initiator_and_ignore_streams() {
+async fn resume_that_ignores_streams_finishes_despite_an_enabled_stream() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
@@ -163,7 +182,19 @@ async fn resume_options_set_the_initiator_and_ignore_streams() {
     // An enabled stream would stop a resume that does not ignore it.
     world.cluster().enable_stream("s");
 
-    let options = ResumeOptions::default().by("autoscaler: 100% full").ignore_streams();
+    let options = ResumeOptions::default().ignore_streams();
+    let operation = cluster.resume_with(&past, options).await.unwrap();
+
+    operation.wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn resume_records_who_has_asked_for_it() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let past = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
+
+    let options = ResumeOptions::default().by("autoscaler: 100% full");
     let operation = cluster.resume_with(&past, options).await.unwrap();
 
     assert_eq!(operation.snapshot().by.as_deref(), Some("autoscaler: 100% full"));
@@ -199,9 +230,16 @@ async fn json_of_a_review_has_a_plan_that_can_be_started() {
 
     let plan = kwdb_scale::Plan::from_json(&json["plan"].to_string()).unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn json_of_a_refused_review_has_cures_instead_of_a_plan() {
+    let cluster = Cluster::simulated(&World::started(4));
+    cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
 
     // Only three members are left, so the next removal is refused.
     let json = cluster.review(Change::remove(["n3"])).await.unwrap().to_json();
+
     assert!(json["refused"] == true, "{json}");
     assert!(json["plan"].is_null(), "{json}");
     assert!(json["cures"][0].is_object(), "{json}");

@@ -13,6 +13,9 @@ use kwdb_scale::{Address, Change, Cluster, async_trait};
 use kwdb_scale_local::SystemClock;
 use tokio::sync::OnceCell;
 
+const ERROR_OF_A_SEED: &str = "it fails (mend it)";
+const ADVICE_OF_A_SEED: &str = "(mend it)";
+
 const NO_ACCESS_TO_HOSTS: Option<&dyn NodeLifecycle> = None;
 
 #[tokio::test(start_paused = true)]
@@ -81,33 +84,40 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
 }
 
 /// Observes a cluster with an id, whose seeds fail with these errors.
-async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
+async fn observe_through_seeds_that_fail_with(kinds: &[PortErrorKind]) -> ObserveError {
     let errors = BTreeMap::from_iter((1..).map(|host| SimHost::numbered(host).address).zip(kinds.to_vec()));
     let mut facts = MockFactSource::new();
     facts.expect_seeds().return_const(Vec::from_iter(errors.keys().cloned()));
     facts
         .expect_fetch()
-        .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), "it fails (mend it)")));
+        .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), ERROR_OF_A_SEED)));
 
     let rules = SeedRules { cluster_id: Some("ours".into()), clock: None };
     observe_through(&facts, &rules, NO_ACCESS_TO_HOSTS, &ObserveOptions::default()).await.unwrap_err()
 }
 
-/// If the seeds fail in different ways, the error must name the likely cause. `error_of_seeds` takes one kind
-/// of error for each seed, and ends each text with "(mend it)".
 #[tokio::test]
-async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage() {
+async fn unreachable_spare_does_not_hide_that_the_members_reject_the_login() {
     use PortErrorKind::{Authentication, Unreachable};
 
     // The members reject us, and a spare has no node that could answer.
-    let only_members = error_of_seeds(&[Authentication, Authentication]).await;
-    let beside_spare = error_of_seeds(&[Authentication, Authentication, Unreachable]).await;
+    let only_members = observe_through_seeds_that_fail_with(&[Authentication, Authentication]).await;
+    let beside_spare =
+        observe_through_seeds_that_fail_with(&[Authentication, Authentication, Unreachable]).await;
+
     assert_eq!(beside_spare.kind(), Authentication);
     assert_eq!(beside_spare.chain(), only_members.chain(), "the spare must not change the message");
-    assert!(only_members.chain().ends_with("(mend it)"), "{only_members}");
+    assert!(only_members.chain().ends_with(ADVICE_OF_A_SEED), "{only_members}");
+}
+
+#[tokio::test]
+async fn one_rejected_login_does_not_hide_that_the_members_are_unreachable() {
+    use PortErrorKind::{Authentication, Unreachable};
 
     // The members are down. Only one seed rejects the login, and it may belong to another cluster.
-    assert_eq!(error_of_seeds(&[Unreachable, Unreachable, Authentication]).await.kind(), Unreachable);
+    let error = observe_through_seeds_that_fail_with(&[Unreachable, Unreachable, Authentication]).await;
+
+    assert_eq!(error.kind(), Unreachable);
 }
 
 #[tokio::test(start_paused = true)]

@@ -71,7 +71,7 @@ async fn cluster_with_wrapped_lifecycle(world: &World, implements_wrapped: bool)
 
 /// `NodeLifecycle::wrapped` returns the port inside a wrapper, so that optional methods are passed on to it.
 #[tokio::test]
-async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
+async fn plan_warns_of_untested_connectivity_if_a_wrapper_hides_its_inner_port() {
     for implements_wrapped in [true, false] {
         let world = four_members_and_empty_n5();
         let cluster = cluster_with_wrapped_lifecycle(&world, implements_wrapped).await;
@@ -100,22 +100,35 @@ async fn panic_in_a_port_stops_the_operation_as_panicked() {
     assert!(operation.snapshot().end.is_some());
     let past = newest(&cluster).await;
     assert_eq!(past.why(), Some(Why::Stopped(StopReason::Panicked)));
+}
 
-    // A `Cluster` whose ports work can resume it, and the history records who did.
+#[tokio::test]
+async fn operation_that_has_panicked_can_be_resumed_with_working_ports() {
+    let world = four_members_and_empty_n5();
+    let cluster = cluster_that_panics_when_it_stops_a_node(&world).await;
+    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+    operation.wait().await.unwrap_err();
+    let past = newest(&cluster).await;
+
     let options = ResumeOptions::default().by("ops");
     Cluster::simulated(&world).resume_with(&past, options).await.unwrap().wait().await.unwrap();
+
     assert_eq!(json!(newest(&cluster).await).pointer("/resumed/0/by"), Some(&json!("ops")));
 }
 
-/// `Change::members` names all hosts that are to be members. It is refused if it lists the dead n3. Nodes
-/// that it leaves out are removed.
-#[tokio::test]
-async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_nodes() {
+fn four_members_with_dead_n3_and_empty_n5() -> Cluster {
     let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     assert!(world.kill("n3"));
     let until_seen_down = Duration::from_secs(30);
     world.advance(until_seen_down);
+    cluster
+}
+
+/// `Change::members` names all hosts that are to be members.
+#[tokio::test]
+async fn member_list_that_includes_a_dead_node_is_refused() {
+    let cluster = four_members_with_dead_n3_and_empty_n5();
 
     for change in
         [Change::members(["n1", "n2", "n3", "n4"]), Change::members(["n1", "n2", "n3", "n4"]).gone()]
@@ -124,50 +137,91 @@ async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_node
         assert!(error.to_string().contains("node 3"), "{error}");
         assert!(matches!(error.cures().first(), Some(Cure::PlanIfGone(_))), "{error}");
     }
+}
 
-    // A list without the dead node needs `gone`, which survives a round trip through JSON.
+#[tokio::test]
+async fn member_list_that_omits_a_dead_node_is_refused_without_gone() {
+    let cluster = four_members_with_dead_n3_and_empty_n5();
+    let members = Vec::from_iter(["n1", "n2", "n5"].map(String::from));
+
+    assert!(matches!(cluster.plan(Change::members(&members)).await, Err(Error::Refused(_))));
+}
+
+#[tokio::test]
+async fn member_list_removes_an_omitted_dead_node_before_an_omitted_live_one() {
+    let cluster = four_members_with_dead_n3_and_empty_n5();
+
+    // The list omits the dead n3 and the live n4. It arrives as JSON, as it would in a service.
     let members = Vec::from_iter(["n1", "n2", "n5"].map(String::from));
     let change: Change = serde_json::from_value(json!(Change::members(&members).gone())).unwrap();
-    assert!(matches!(cluster.plan(Change::members(&members)).await, Err(Error::Refused(_))));
 
-    // The list leaves out two nodes. The first operation removes the dead n3, and the second the live n4.
-    for (gone, removed) in [(vec![NodeId(3)], NodeId(3)), (Vec::new(), NodeId(4))] {
-        let plan = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
-        assert_eq!(plan.gone(), gone);
-        assert_eq!(plan.change.remove, vec![removed]);
-        cluster.start(plan).await.unwrap().wait().await.unwrap();
-    }
+    let first = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
+    assert_eq!(first.gone(), [NodeId(3)]);
+    assert_eq!(first.change.remove, [NodeId(3)]);
+    cluster.start(first).await.unwrap().wait().await.unwrap();
+
+    let second = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
+    assert!(second.gone().is_empty());
+    assert_eq!(second.change.remove, [NodeId(4)]);
+    cluster.start(second).await.unwrap().wait().await.unwrap();
+
     assert!(cluster.plan(change).await.unwrap().is_empty());
+}
+
+/// Starts to remove n4, kills n2, and lets ten minutes pass. Returns the operation and the time of the death.
+async fn stall_removal_for_ten_minutes_by_killing_n2(
+    world: &World,
+    cluster: &Cluster,
+) -> (kwdb_scale::Operation, jiff::Timestamp) {
+    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+    until_replicas_move(&operation).await;
+
+    assert!(world.kill("n2"));
+    let died = world.now();
+    while world.now() < died + Duration::from_secs(600) {
+        tokio::task::yield_now().await;
+    }
+    (operation, died)
 }
 
 #[tokio::test]
 async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
     let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
-    let other_instance = Cluster::simulated(&world);
-    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
-    until_replicas_move(&operation).await;
-
-    // The death of n2 stalls the operation for ten minutes.
-    assert!(world.kill("n2"));
-    let died = world.now();
-    while world.now() < died + Duration::from_secs(600) {
-        tokio::task::yield_now().await;
-    }
+    let (_operation, died) = stall_removal_for_ten_minutes_by_killing_n2(&world, &cluster).await;
 
     let status = cluster.status().await.unwrap();
+
     let soon_after = died..died + Duration::from_secs(120);
     assert!(status.running.is_some());
     assert!(soon_after.contains(&status.last_progress.unwrap()), "{:?}", status.last_progress);
+}
+
+#[tokio::test]
+async fn status_shows_since_when_a_node_is_down() {
+    let world = four_members_and_empty_n5();
+    let cluster = Cluster::simulated(&world);
+    let (_operation, died) = stall_removal_for_ten_minutes_by_killing_n2(&world, &cluster).await;
+
+    let status = cluster.status().await.unwrap();
 
     let down = Vec::from_iter(status.nodes.iter().filter_map(|node| node.host.clone().zip(node.down_since)));
     let [(host, down_since)] = &down[..] else { panic!("exactly one node must be down: {down:?}") };
     assert_eq!(*host, HostName::from("n2"));
+    let soon_after = died..died + Duration::from_secs(120);
     assert!(soon_after.contains(down_since), "{down_since}");
+}
 
-    // Another instance of the service sees it running, and then interrupted.
+#[tokio::test]
+async fn other_instance_sees_a_stalled_operation_as_running_until_its_shutdown() {
+    let world = four_members_and_empty_n5();
+    let cluster = Cluster::simulated(&world);
+    let other_instance = Cluster::simulated(&world);
+    let (operation, _) = stall_removal_for_ten_minutes_by_killing_n2(&world, &cluster).await;
     assert_eq!(json!(other_instance.status().await.unwrap()).pointer("/last/why"), Some(&json!("running")));
+
     assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Shutdown));
+
     assert_eq!(other_instance.unfinished().await.unwrap().first().unwrap().why(), Why::Interrupted);
 }
 
@@ -229,35 +283,57 @@ fn cause<T: std::error::Error + 'static>(error: &dyn std::error::Error) -> Optio
 }
 
 #[tokio::test]
-async fn error_sources_can_be_downcast() {
+async fn causes_of_a_missing_configuration_file_can_be_downcast() {
     let dir = tempfile::tempdir().unwrap();
     let error = Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
+
     assert!(cause::<SpecError>(&error).is_some());
     assert_eq!(cause::<std::io::Error>(&error).unwrap().kind(), std::io::ErrorKind::NotFound);
+}
 
-    // A requested stop has no cause.
+async fn running_scale_in() -> (Cluster, kwdb_scale::Operation) {
     let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     until_replicas_move(&operation).await;
-    assert!(operation.stop().await.unwrap_err().source().is_none());
+    (cluster, operation)
+}
 
-    // An undo that cannot get the lock has a chain of causes.
+#[tokio::test]
+async fn requested_stop_has_no_cause() {
+    let (_cluster, operation) = running_scale_in().await;
+
+    assert!(operation.stop().await.unwrap_err().source().is_none());
+}
+
+#[tokio::test]
+async fn causes_of_an_undo_that_cannot_get_the_lock_can_be_downcast() {
+    let (cluster, operation) = running_scale_in().await;
+    operation.stop().await.unwrap_err();
     let _held = cluster.ports().lock.acquire("another operation").await.unwrap();
+
     let stopped = operation.undo().await.unwrap_err();
+
     assert!(matches!(cause(&stopped), Some(Error::Busy(_))), "{stopped}");
     assert!(cause::<PortError>(&stopped).is_some());
+}
 
-    // The executor's own error type passes its cause on too.
+#[test]
+fn cause_of_an_error_of_the_executor_can_be_downcast() {
     let error = ExecuteError::Lock(PortError::new(PortErrorKind::Denied, "held"));
     assert!(cause::<PortError>(&error).is_some());
 }
 
 #[tokio::test]
-async fn errors_print_their_cause_once_and_debug_prints_no_secret() {
+async fn error_prints_its_cause_once() {
     let dir = tempfile::tempdir().unwrap();
     let error = Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
     assert_eq!(error.to_string().matches("No such file").count(), 1, "{error}");
+}
+
+#[tokio::test]
+async fn debug_output_has_no_secret() {
+    let dir = tempfile::tempdir().unwrap();
 
     // The secret is in a host's environment, and in the arguments of a hook.
     let mut host = HostSpec::local("a", "127.0.0.1:1");

@@ -140,8 +140,12 @@ async fn simulation_plans_with_the_given_policy() {
 
     let cluster = ClusterBuilder::simulated(&world).policy(policy.clone()).build().await.unwrap();
     assert_eq!(cluster.plan(Change::remove(["n4"])).await.unwrap().policy, policy);
+}
 
-    // An invalid policy is rejected.
-    policy.samples = 0;
+#[tokio::test]
+async fn simulation_rejects_an_invalid_policy() {
+    let world = World::started(4);
+    let policy = Policy { samples: 0, ..Policy::default() };
+
     ClusterBuilder::simulated(&world).policy(policy).build().await.unwrap_err();
 }

@@ -104,30 +104,52 @@ async fn recommission_by_the_guard_is_a_warning() {
 }
 
 #[test]
-fn kind_of_a_newer_release_is_read() {
+fn warning_kind_from_a_newer_release_is_read_as_unknown() {
     let warning: Warning = serde_json::from_value(json!({"kind": "new", "node": 4, "text": "x"})).unwrap();
     assert_eq!(warning.kind, WarningKind::Unknown);
 }
 
 #[tokio::test]
-async fn errors_say_whether_a_later_call_may_succeed() {
+async fn refusal_for_too_few_remaining_members_is_not_transient() {
+    let cluster = Cluster::simulated(&World::started(4));
+
+    assert!(!cluster.plan(Change::remove(["n3", "n4"])).await.unwrap_err().is_transient());
+}
+
+#[tokio::test]
+async fn refusal_to_remove_a_node_that_has_just_died_is_transient() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
-
-    // Too few members would remain, however long the caller waits.
-    assert!(!cluster.plan(Change::remove(["n3", "n4"])).await.unwrap_err().is_transient());
 
     // A node that has just died still counts as live for some seconds.
     world.kill("n4");
     let repair = Change::remove(["n4"]).gone();
-    assert!(cluster.plan(repair.clone()).await.unwrap_err().is_transient());
+    assert!(cluster.plan(repair).await.unwrap_err().is_transient());
+}
 
-    // A repair can never be paused.
+async fn planned_repair() -> (Cluster, kwdb_scale::Plan) {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    world.kill("n4");
+
+    let repair = Change::remove(["n4"]).gone();
     let plan = cluster.plan_within(repair, PATIENCE).await.unwrap();
+    (cluster, plan)
+}
+
+#[tokio::test]
+async fn plan_of_a_repair_says_that_it_cannot_be_paused() {
+    let (_, plan) = planned_repair().await;
+
     assert_eq!(plan.may_suspend().unwrap_err().to_json()["reason"], "cannot_pause");
+}
+
+#[tokio::test]
+async fn error_of_a_start_while_an_operation_runs_is_transient() {
+    let (cluster, plan) = planned_repair().await;
+    cluster.start(plan.clone()).await.unwrap();
 
     // A second start only has to wait for the lock.
-    cluster.start(plan.clone()).await.unwrap();
     assert!(cluster.start(plan).await.unwrap_err().is_transient());
 }
 
@@ -216,9 +238,10 @@ async fn remove_n5_while_n3_dies_and_recommissions_fail(error: PortErrorKind) ->
     cluster.start(plan).await.unwrap()
 }
 
-/// n3 dies during the removal of n5, and the guard's calls to recommission n5 time out until it gives up.
+/// n3 dies while five members shrink to four, so the operation's guard tries to recommission the leaving n5.
+/// Its calls time out until it gives up.
 #[tokio::test(start_paused = true)]
-async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
+async fn pause_is_missed_if_the_leaving_node_cannot_be_recommissioned() {
     let operation = remove_n5_while_n3_dies_and_recommissions_fail(PortErrorKind::Deadline).await;
     until(&operation, |now| kinds(&now.warnings).contains(&WarningKind::RecommissionFailed)).await;
 

@@ -24,8 +24,8 @@ async fn apply_with_consent(cluster: &Cluster, change: Change) {
     cluster.start(plan.approve(&consent)).await.unwrap().wait().await.unwrap();
 }
 
-#[tokio::test]
-async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
+/// Returns four of six members. An operation has stopped n6, whereas n5 has died and was then removed.
+async fn delayed_replication_with_n6_stopped_and_n5_lost() -> Cluster {
     let world = World::started(6);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 4) };
     world.cluster().create_table(table).unwrap();
@@ -35,26 +35,47 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
     let cluster = Cluster::simulated(&world);
 
-    // An operation stops n6, whereas n5 dies.
     apply_with_consent(&cluster, Change::remove(["n6"])).await;
     world.cluster().kill_node(&SimHost::numbered(5).address);
     world.advance(UNTIL_SEEN_DOWN);
     apply_with_consent(&cluster, Change::remove(["n5"]).gone()).await;
+    cluster
+}
 
+/// KWDB acknowledges rows here before it has replicated them, so a node that dies may have their only copy.
+#[tokio::test]
+async fn removed_node_is_not_safe_to_wipe_if_no_journal_records_its_stop() {
+    let cluster = delayed_replication_with_n6_stopped_and_n5_lost().await;
     let mut observation = cluster.observe().await.unwrap();
+
     // n5 may have been killed in the middle of a drain, so this flag must not count as a clean stop.
     observation.nodes.get_mut(&NodeId(5)).unwrap().draining = Fact::Known(true);
     let details = cluster.details(&observation).await;
+
     let answer = safe_to_wipe_with(&observation, &details, &[NodeId(5)]);
+
     assert!(!answer.is_yes(), "{answer}");
     assert!(answer.to_string().contains("only copy"), "{answer}");
+}
 
+#[tokio::test]
+async fn removed_node_is_safe_to_wipe_if_a_journal_records_its_stop() {
+    let cluster = delayed_replication_with_n6_stopped_and_n5_lost().await;
+
+    let observation = cluster.observe().await.unwrap();
+    let details = cluster.details(&observation).await;
     assert!(safe_to_wipe_with(&observation, &details, &[NodeId(6)]).is_yes());
+
+    // The method of `Cluster` also asks the host.
     let answer = cluster.safe_to_wipe(["n6"]).await.unwrap();
     assert!(answer.is_yes(), "{answer}");
     assert!(answer.to_string().contains("is not running on host n6"), "{answer}");
+}
 
-    // So n6 may also rejoin with its old data deleted.
+#[tokio::test]
+async fn host_whose_stop_a_journal_records_may_rejoin_with_its_old_data_deleted() {
+    let cluster = delayed_replication_with_n6_stopped_and_n5_lost().await;
+
     let delete_old_data = Options { old_data: OldData::Delete, ..Options::default() };
     apply_with_consent(&cluster, Change::add(["n6"]).options(delete_old_data)).await;
 }
@@ -62,7 +83,7 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
 /// From V3.2.0, `ts.raft_log.sync_period` makes KWDB acknowledge rows before it has replicated them. A dead
 /// node may then have their only copy, so its disk is not safe to wipe.
 #[tokio::test]
-async fn older_releases_replicate_rows_before_they_acknowledge_them() {
+async fn sync_period_makes_a_dead_node_unsafe_to_wipe_only_from_v3_2() {
     for release in ["V3.1.0", "V3.2.0"] {
         let has_last_copy = release == "V3.2.0";
         let world = World::started_with(Config::release(release), StartMode::MultiReplica, 4);
