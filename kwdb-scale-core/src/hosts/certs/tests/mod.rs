@@ -12,6 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use tar::EntryType as Kind;
 
 use super::*;
 use crate::hosts::command::{KwbaseHost, Security};
@@ -786,8 +787,8 @@ async fn an_unsafe_file_in_place_of_the_uploaded_archive_is_a_fault() {
 
     // An archive with a link, one with a path that leaves the directory, and a file that is no archive.
     for bad in [
-        packed(&[("ca.crt", tar::EntryType::Symlink, b""), ("ca.key", tar::EntryType::Regular, b"x")]),
-        packed(&[("../../ca.crt", tar::EntryType::Regular, b"x"), ("ca.key", tar::EntryType::Regular, b"x")]),
+        packed(&[("ca.crt", Kind::Symlink, b""), ("ca.key", Kind::Regular, b"x")]),
+        packed(&[("../../ca.crt", Kind::Regular, b"x"), ("ca.key", Kind::Regular, b"x")]),
         b"no archive".to_vec(),
     ] {
         fs::write(&upload.file, bad).unwrap();
@@ -824,8 +825,11 @@ async fn an_upload_to_a_missing_directory_fails() {
     assert!(result.is_err());
 }
 
+/// The path, kind and content of an entry of an archive.
+type Entry<'a> = (&'a str, Kind, &'a [u8]);
+
 /// Packs a tar from raw headers, so that it can have entries which tar tools refuse to write.
-fn packed(entries: &[(&str, tar::EntryType, &[u8])]) -> Vec<u8> {
+fn packed(entries: &[Entry<'_>]) -> Vec<u8> {
     let mut builder = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (name, kind, content) in entries {
         let mut header = tar::Header::new_gnu();
@@ -841,17 +845,20 @@ fn packed(entries: &[(&str, tar::EntryType, &[u8])]) -> Vec<u8> {
     builder.into_inner().unwrap().finish().unwrap()
 }
 
-#[test]
-fn archives_with_unsafe_entries_or_sizes_are_rejected() {
-    use tar::EntryType as Kind;
+/// Packs a valid `ca.crt` and `ca.key`, followed by `others`.
+fn packed_with_a_ca(others: &[Entry<'_>]) -> Vec<u8> {
+    let certificate = sample_file("ca.crt");
+    let ca =
+        [("./ca.crt", Kind::Regular, certificate.as_bytes()), ("ca.key", Kind::Regular, FAKE_KEY.as_bytes())];
+    packed(&[&ca, others].concat())
+}
 
-    let ca = sample_file("ca.crt");
-    let good: [(&str, Kind, &[u8]); 2] =
-        [("./ca.crt", Kind::Regular, ca.as_bytes()), ("ca.key", Kind::Regular, FAKE_KEY.as_bytes())];
-    assert!(Archive::open(&packed(&good)).is_ok());
+#[test]
+fn an_archive_with_one_unsafe_entry_is_refused() {
+    assert!(Archive::open(&packed_with_a_ca(&[])).is_ok());
 
     let long = vec![b'a'; archive::FILE_MAX + 1];
-    let bad: &[(&str, Kind, &[u8])] = &[
+    let bad: &[Entry<'_>] = &[
         ("/etc/cron.d/x", Kind::Regular, b"x"),
         ("/ca.crt", Kind::Regular, b"x"),
         ("../ca.crt", Kind::Regular, b"x"),
@@ -868,46 +875,62 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
         ("client.a/b.crt", Kind::Regular, b"x"),
         ("client.root.crt.sh", Kind::Regular, b"x"),
         ("-rf", Kind::Regular, b"x"),
-        // This repeats a name of the good entries.
+        // The archive has this name already.
         ("ca.crt", Kind::Regular, b"x"),
         ("node.crt", Kind::Regular, &long),
     ];
-    // One such entry among good ones refuses the whole archive.
+
     for entry in bad {
-        let refused = Archive::open(&packed(&[good[0], good[1], *entry])).unwrap_err();
+        let refused = Archive::open(&packed_with_a_ca(&[*entry])).unwrap_err();
         assert!(matches!(refused, ArchiveError::Refused { .. }), "{}: {refused:?}", entry.0);
         assert!(!refused.to_string().contains('\n'), "the message must be one line");
     }
+}
 
-    // The CA is incomplete or invalid.
-    for (what, entries) in [("no key", &good[..1]), ("no certificate", &good[1..])] {
-        assert!(matches!(Archive::open(&packed(entries)), Err(ArchiveError::Missing(_))), "{what}");
-    }
-    let invalid_ca = [good[1], ("ca.crt", Kind::Regular, b"-----BEGIN CERTIFICATE-----".as_slice())];
-    assert!(matches!(Archive::open(&packed(&invalid_ca)), Err(ArchiveError::Authority(_))));
+#[test]
+fn an_archive_with_an_incomplete_or_invalid_ca_is_rejected() {
+    let pem = sample_file("ca.crt");
+    let certificate = ("./ca.crt", Kind::Regular, pem.as_bytes());
+    let invalid_certificate = ("ca.crt", Kind::Regular, b"-----BEGIN CERTIFICATE-----".as_slice());
+    let key = ("ca.key", Kind::Regular, FAKE_KEY.as_bytes());
 
-    // These are not complete tar.gz files.
-    let whole = packed(&good);
+    assert_eq!(Archive::open(&packed(&[certificate])), Err(ArchiveError::Missing("ca.key")));
+    assert_eq!(Archive::open(&packed(&[key])), Err(ArchiveError::Missing("ca.crt")));
+    assert!(matches!(Archive::open(&packed(&[key, invalid_certificate])), Err(ArchiveError::Authority(_))));
+}
+
+#[test]
+fn a_file_that_is_not_a_complete_tar_gz_is_rejected() {
+    let whole = packed_with_a_ca(&[]);
     let truncated = &whole[..whole.len() / 2];
     let zip_header = b"PK\x03\x04";
-    for bytes in [truncated, b"", zip_header, ca.as_bytes()] {
+    let pem = sample_file("ca.crt");
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
+    gzip.write_all(&[0; 4096]).unwrap();
+    let compressed_zeros = gzip.finish().unwrap();
+
+    for bytes in [truncated, b"", zip_header, pem.as_bytes(), &compressed_zeros] {
         assert!(Archive::open(bytes).is_err());
     }
+}
 
-    // A small file that unpacks to 64 MiB.
-    let mebibyte = 1 << 20;
-    let mut bomb = GzEncoder::new(Vec::new(), Compression::best());
-    for _ in 0..64 {
-        bomb.write_all(&vec![0; mebibyte]).unwrap();
-    }
-    assert!(Archive::open(&bomb.finish().unwrap()).is_err());
+/// The entry `./` is skipped whatever its size, so only the limit on the whole archive can reject it.
+#[test]
+fn a_small_archive_that_unpacks_to_64_mib_is_rejected() {
+    const MIB: usize = 1 << 20;
+    let padded_with_zeros = |size| packed_with_a_ca(&[("./", Kind::Directory, &vec![0; size])]);
 
-    let most_files_allowed = 64;
-    let too_many = most_files_allowed + 6;
-    let names: Vec<String> = (0..too_many).map(|n| format!("client.u{n}.crt")).collect();
-    let many: Vec<(&str, Kind, &[u8])> =
-        names.iter().map(|n| (n.as_str(), Kind::Regular, b"x".as_slice())).collect();
-    assert_eq!(Archive::open(&packed(&many)).unwrap_err(), ArchiveError::TooLarge);
+    assert!(Archive::open(&padded_with_zeros(MIB)).is_ok());
+    assert!(matches!(Archive::open(&padded_with_zeros(64 * MIB)), Err(ArchiveError::Unreadable(_))));
+}
+
+#[test]
+fn an_archive_with_more_than_64_files_is_rejected() {
+    let names: Vec<String> = (1..=65).map(|n| format!("client.u{n}.crt")).collect();
+    let files: Vec<Entry<'_>> =
+        names.iter().map(|name| (name.as_str(), Kind::Regular, b"x".as_slice())).collect();
+
+    assert_eq!(Archive::open(&packed(&files)), Err(ArchiveError::TooLarge));
 }
 
 #[test]
