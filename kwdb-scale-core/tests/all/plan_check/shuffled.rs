@@ -1,7 +1,6 @@
 //! Reorders, removes and duplicates steps, and tests that every plan that the checker still accepts is safe.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::LazyLock;
 
 use kwdb_scale_core::plan::{Plan, Step, check};
@@ -12,10 +11,6 @@ use super::fixture::{NO_OBSERVATION, World, all, scale_in};
 use crate::property;
 
 static WORLDS: LazyLock<Vec<(&str, World)>> = LazyLock::new(all);
-
-// Indices into `WORLDS`.
-const BASIC_PLANS: Range<usize> = 0..7;
-const ONE_BY_ONE_PLAN: usize = 12;
 
 /// Walks through the steps and describes the first unsafe one. This oracle shares no code with the checker's
 /// rules.
@@ -124,12 +119,12 @@ fn apply(steps: &mut Vec<Step>, edit: &Edit) {
 }
 
 proptest! {
-    #![proptest_config(property::config(256))]
+    #![proptest_config(property::config(800))]
 
     /// Steps of a valid plan are swapped, moved, removed, doubled or given another node, at random.
     #[test]
     fn shuffled_plans_that_pass_the_checker_are_safe(
-        which in prop_oneof![7 => BASIC_PLANS, 2 => Just(ONE_BY_ONE_PLAN)],
+        which in 0..WORLDS.len(),
         edits in prop::collection::vec(edit(), 1..5),
     ) {
         let (name, mut world) = WORLDS[which].clone();
