@@ -27,8 +27,7 @@ use kwdb_scale_sim::model::{Config, TableSpec, ZoneTarget};
 
 use crate::crashing::run_until_crash;
 use crate::model_support::{
-    allow_time_series_copies_to, fail_time_series_copies_to, freeze, set_replication_factor,
-    table_with_ranges,
+    allow_time_series_copies_to, fail_time_series_copies_to, set_replication_factor, table_with_ranges,
 };
 use crate::planning::plan;
 
@@ -509,26 +508,20 @@ fn all_stores_empty_according_to(gateway: Address) -> kwdb_scale_sim::memory::Ed
 #[tokio::test]
 #[ignore = "slow"]
 async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
-    let world = settled_cluster(4);
+    // Node 4 cannot be emptied, because no other node accepts its time-series ranges.
+    let world = four_nodes_with_time_series_ranges(20);
+    fail_time_series_copies_to(&mut world.cluster(), &[1, 2, 3]);
+
+    // Node 1 counts no replicas. Without a decommission status, only another member's count can contradict it.
     let ports = world.ports();
-    let facts = Faulty::new(&world, ports.facts.clone()).with(
-        Call::Fetch,
-        Which::All,
-        Fault::Falsify(all_stores_empty_according_to(address(1))),
-    );
+    let wrong_counts = Fault::Falsify(all_stores_empty_according_to(address(1)));
+    let facts = Faulty::new(&world, ports.facts.clone()).with(Call::Fetch, Which::All, wrong_counts);
+    let control = world.control().without_status();
+    let ports = Ports { facts: Arc::new(facts), control: Arc::new(control), ..ports };
 
-    // Midway, freeze one of the three remaining nodes, so that node 4 cannot be emptied.
-    let replicas_left_midway = 30;
-    world.when(
-        move |cluster| cluster.replica_count(NodeId(4)) < replicas_left_midway,
-        |cluster| {
-            freeze(cluster, &address(3));
-        },
-    );
-
-    let ports = Ports { facts: Arc::new(facts), ..ports };
     let end = plan_and_run(&world, ports, scale_in(&[4])).await;
 
+    assert_eq!(expect_stopped(end.clone()).reason, StopReason::Stalled);
     let held = world.cluster().replica_count(NodeId(4));
     assert!(held > 0, "{held} replicas; {end:?}");
     assert!(world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
