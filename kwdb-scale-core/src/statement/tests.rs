@@ -272,7 +272,7 @@ fn other_sql_is_not_recognised_as_a_query() {
     assert_eq!(query_of("SELECT 1"), None);
 
     let near_miss = sql(&Query::Zones).replace("zones", "tables");
-    assert_eq!(query_of(&format!("{near_miss} ")), None);
+    assert_eq!(query_of(&near_miss), None);
 }
 
 fn row_without_nulls(cells: &[&str]) -> Vec<Option<String>> {

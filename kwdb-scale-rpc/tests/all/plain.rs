@@ -569,7 +569,10 @@ async fn enqueue_on_nodes_without_the_lease_reports_that_they_lack_it() {
 
     let job = job_for_every_node(range);
     let range_in_text = format!(",r{}:", range.0);
-    for error in enqueue(job).await.unwrap().into_iter().filter_map(|a| a.error) {
+    let errors: Vec<_> = enqueue(job).await.unwrap().into_iter().filter_map(|answer| answer.error).collect();
+
+    assert_eq!(errors.len(), 2, "two of the three nodes lack the lease: {errors:?}");
+    for error in errors {
         assert_eq!(error.kind, EnqueueErrorKind::NotLeaseholder, "{error:?}");
         assert!(error.text.starts_with("replica [n") && error.text.contains(&range_in_text), "{error:?}");
         assert!(error.text.ends_with("] does not have the range lease"), "{error:?}");

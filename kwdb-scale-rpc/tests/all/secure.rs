@@ -79,11 +79,12 @@ async fn assert_all_calls_fail(via: &Gateway, secure: Secure) -> PortError {
     first
 }
 
-/// Asserts that node 4, which the rejected calls try to decommission, is neither leaving nor draining.
+/// Asserts that no node is leaving or draining. The rejected calls try to drain `via` and to mark node 4.
 async fn assert_no_call_took_effect(via: &Gateway) {
     let as_root = rpc(Secure::certs_dir(CLUSTER_CERTS.path(), "root"));
-    let status = as_root.status(via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
-    assert!(!status[0].decommissioning && !status[0].draining, "{status:?}");
+    let status = as_root.status(via, &[via.node, NodeId(4)], DEADLINE).await.unwrap().unwrap();
+    assert_eq!(status.len(), 2);
+    assert!(status.iter().all(|node| !node.decommissioning && !node.draining), "{status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -220,7 +220,7 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
         let undone = interrupted.undo().await.unwrap().wait().await.unwrap();
         let report = undone.to_string();
         assert!(report.starts_with("undone:\n"), "{report}");
-        assert!(report.contains("5"), "the recommissioned node 5 is named: {report}");
+        assert!(report.contains("recommissioned n5 (node 5)"), "{report}");
         assert!(cluster.unfinished().await.unwrap().is_empty());
         let observation = cluster.observe().await.unwrap();
         assert!(observation.nodes.values().all(|node| node.decommissioning.known() == Some(&false)));

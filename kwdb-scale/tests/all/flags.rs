@@ -186,18 +186,17 @@ async fn removal_is_refused_if_too_few_remaining_members_satisfy_a_zone_constrai
 
 #[tokio::test]
 async fn use_raft_store_is_refused_on_a_release_without_that_flag() {
-    let without_flag = "V3.0.0";
-    let with_flag = "V3.0.1";
-    for version in [without_flag, with_flag] {
+    let plan_with_the_flag_on = async |version: &str| {
         let config = Config { version: version.into(), ..Config::default() };
         let world = World::started_with(config, StartMode::MultiReplica, 3);
         set_flags(&world, 4, "--use-raft-store");
         world.add_host(SimHost::numbered(4));
 
-        let planned = Cluster::simulated(&world).plan_within(Change::add(["n4"]), PATIENCE).await;
+        Cluster::simulated(&world).plan_within(Change::add(["n4"]), PATIENCE).await
+    };
 
-        // The refusal ends with "--use-raft-store, which V3.0.0 does not have".
-        let is_refused = planned.is_err_and(|error| error.to_string().contains("V3.0.0 does not have"));
-        assert_eq!(is_refused, version == without_flag, "{version}");
-    }
+    let error = plan_with_the_flag_on("V3.0.0").await.unwrap_err();
+    assert!(error.to_string().contains("--use-raft-store, which V3.0.0 does not have"), "{error}");
+
+    plan_with_the_flag_on("V3.0.1").await.expect("V3.0.1 has the flag");
 }

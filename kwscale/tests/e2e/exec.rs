@@ -86,7 +86,7 @@ impl<'a> Fleet<'a> {
         self.case.start(&args.iter().map(String::as_str).collect::<Vec<_>>(), &[])
     }
 
-    /// Returns the path of the file that an injected command would create.
+    /// Returns the path of the file that an injected command would create. It is in the login's home directory.
     fn canary(&self) -> PathBuf {
         self.server.path("canary")
     }
@@ -163,7 +163,7 @@ fn put_replaces_only_regular_files(fleet: &Fleet<'_>, pipe: &str) {
     let content: Vec<u8> = (0..300_000u32).flat_map(|n| n.to_le_bytes()).collect();
     let local = fleet.write("local", &content);
     fs::set_permissions(&local, fs::Permissions::from_mode(0o640)).unwrap();
-    let target = fleet.write("there '$(touch canary)'", "old");
+    let target = fleet.write("there '$(cd; touch canary)'", "old");
 
     fleet.exec(BOTH_HOSTS, &["--put", &local, "--to", &target]).exit(0);
     assert_eq!(fs::read(&target).unwrap(), content);
@@ -322,7 +322,7 @@ pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     let fleet = Fleet::start(case, &program);
     let canary = fleet.canary().display().to_string();
     let touch = format!("touch {canary}");
-    let script = fleet.write("script $(touch canary) 'x'", &touch);
+    let script = fleet.write("script $(cd; touch canary) 'x'", &touch);
 
     malicious_host_names_are_rejected_before_any_login(&fleet, &touch, &script);
     changed_and_unknown_host_keys_are_refused(&fleet, &script);

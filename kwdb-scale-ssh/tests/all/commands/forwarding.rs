@@ -43,7 +43,7 @@ async fn assert_probes_fall_back_to_bash(sshd: &Sshd) {
 
 async fn assert_probe_fails(without_bash: &Sshd) {
     let error = without_bash.transport().probe(&n1(), &CLOSED_ADDRESS.into(), PATIENCE).await.unwrap_err();
-    assert!(!error.to_string().is_empty(), "the error has a message");
+    assert!(error.to_string().contains("for probes, install bash"), "{error}");
 }
 
 async fn assert_jump_is_unsupported(sshd: &Sshd, without_bash: &Sshd) {

@@ -24,7 +24,7 @@ async fn machine_is_fenced_only_if_a_majority_confirms_that_its_node_is_down() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.world.cluster().cut(Link::Node(SimHost::numbered(4).address));
-    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::MembersDisagree));
+    assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::MembersDisagree));
     assert_eq!(scene.fenced_hosts(), "");
 
     // Now three members confirm it, so the spare n5 replaces n3.
@@ -51,7 +51,7 @@ async fn machine_that_the_plan_needs_is_not_fenced() {
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
 
     scene.world.kill("n3");
-    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceRefused));
+    assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Needed(_)));
     assert_eq!(scene.fenced_hosts(), "");
 }
@@ -188,7 +188,7 @@ async fn controller_compares_rows_only_once_when_it_plans_a_repair_with_two_spar
 
     // Missing rows on n2 make the controller refuse the repair, so only its planning has counted rows.
     scene.world.cluster().lose_rows(NodeId(2));
-    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceRefused));
+    assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
 
     // Planning for both spares has counted rows as often as one comparison does.
@@ -209,7 +209,7 @@ async fn running_node_is_not_fenced_if_another_lacks_rows() {
 
     // The replicas on n2 become short of rows, so those on the running n3 may be needed.
     scene.world.cluster().lose_rows(NodeId(2));
-    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceRefused));
+    assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
 }
 
@@ -223,7 +223,10 @@ async fn controller_cannot_ignore_short_replicas() {
     // The test's service sets `ShortReplicas::Ignore` for every change. The addition of n7 is refused all the
     // same.
     scene.list_as_member("n7");
-    scene.run_until_a_round_fails().await;
+    let error = scene.run_until_a_round_fails().await;
+
+    let kwdb_scale::Error::Refused(refusal) = error else { panic!("{error}") };
+    assert!(refusal.findings.iter().any(|finding| finding.check == "replica-rows"), "{refusal}");
     assert_eq!(scene.count_operations().await, 0);
 }
 
@@ -350,7 +353,7 @@ async fn fence_without_a_repair_counts_as_a_recent_one() {
     // The test's fence ends no process. So n3 keeps running, no repair follows, and no journal records the
     // fence.
     scene.world.cut_off("n3");
-    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceFailed));
+    assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::FenceFailed));
 
     // n2 also keeps running, and such a node is not fenced within seven days of another fence.
     scene.world.heal();

@@ -193,11 +193,11 @@ impl Scene {
     }
 
     /// Runs rounds until one fails, and returns its reason.
-    async fn run_until_a_round_fails(&mut self) -> Option<ErrorReason> {
+    async fn run_until_a_round_fails(&mut self) -> kwdb_scale::Error {
         for _ in 0..60 {
             self.world.advance(limits().interval);
             if let Err(error) = self.controller.round().await {
-                return error.reason();
+                return error;
             }
         }
         panic!("no round has failed");

@@ -10,10 +10,10 @@ async fn controller_survives_panics_of_the_service() {
     scene.world.kill("n3");
 
     scene.site.state().broken = Some(Part::Inventory);
-    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::PlatformFailed));
+    assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::PlatformFailed));
 
     scene.site.state().broken = Some(Part::Fence);
-    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceFailed));
+    assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::FenceFailed));
 
     // The controller has survived both panics. A third one, in a mere report, does not keep it from replacing
     // n3 with n5.

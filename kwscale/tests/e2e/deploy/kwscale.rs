@@ -7,7 +7,7 @@ use super::bench::{Bench, ENVIRONMENT, MODE, UNIT, program};
 use super::command::{
     SYSTEMD_KEYS, assert_prints, both_streams, deploy_sh_keys, kwscale, plan_and_apply, write_cluster_file,
 };
-use crate::support::REFUSED;
+use crate::support::{REFUSED, Status};
 
 pub(crate) async fn adds_and_removes_two_nodes() {
     let bench = Bench::with_hosts(2);
@@ -21,8 +21,8 @@ pub(crate) async fn adds_and_removes_two_nodes() {
     assert!(unit.contains("--join 127.0.0.1:"), "{unit}");
 
     plan_and_apply(&bench, &file, &["scale-in", "4", "5"]).exit(0);
-    let status = kwscale(&file, &["status", "--format", "json"]).json();
-    assert!(status.to_string().contains("removed"), "{status}");
+    let status = Status(kwscale(&file, &["status", "--format", "json"]).json());
+    assert_eq!((status.class(4), status.class(5)), ("removed", "removed"));
     for name in ["d1", "d2"] {
         bench.assert_no_leftovers(name);
     }
