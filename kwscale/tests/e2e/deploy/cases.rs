@@ -64,7 +64,7 @@ pub(crate) async fn passes_the_lifecycle_and_control_contracts() {
     })
     .await;
 
-    assert_eq!(bench.processes("decommission"), Vec::<String>::new(), "no loop of the script is left");
+    assert_decommission_loop_ends(&bench).await;
     for name in ["d1", "d2", "d3", "d4"] {
         bench.assert_no_leftovers(name);
     }
@@ -144,13 +144,16 @@ async fn mark_ignores_stale_progress_and_does_not_wait_for_the_script(bench: &Be
     assert_eq!(decommissioning_nodes(bench).await, [D1_NODE], "no other node may be marked");
 
     bench.deploy.recommission(&bench.via(), &[D1_NODE], DEADLINE).await.unwrap();
+    assert_decommission_loop_ends(bench).await;
+}
 
-    // The loop is only sent a signal, and a subshell that it has just started ends with its command.
+/// The script's loop is only sent a signal, and a subshell that it has just started ends with its command.
+async fn assert_decommission_loop_ends(bench: &Bench) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !bench.processes("decommission").is_empty() && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert_eq!(bench.processes("decommission"), Vec::<String>::new(), "a recommission must end the loop");
+    assert_eq!(bench.processes("decommission"), Vec::<String>::new(), "the script's loop must end");
 }
 
 /// Before a stop, the leaving host asks a remaining member whether the node is decommissioning and empty.
