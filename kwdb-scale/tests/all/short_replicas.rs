@@ -33,14 +33,14 @@ enum Counting {
 
 /// A source that records the counts of rows, and can disturb them.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub(crate) struct RowCounter {
     world: World,
     counting: Mutex<Counting>,
     counts: Mutex<Vec<Vec<NodeId>>>,
     hangs: Notify,
 }
 
-impl Source {
+impl RowCounter {
     pub(crate) fn new(world: &World) -> Arc<Self> {
         let counting = Mutex::new(Counting::Works);
         Arc::new(Self { world: world.clone(), counting, counts: Mutex::default(), hangs: Notify::new() })
@@ -57,7 +57,7 @@ impl Source {
 }
 
 #[async_trait]
-impl FactSource for Source {
+impl FactSource for RowCounter {
     fn seeds(&self) -> Vec<Address> {
         self.world.facts().seeds()
     }
@@ -84,7 +84,7 @@ impl FactSource for Source {
 pub(crate) fn ignore_progress(_: usize, _: usize) {}
 
 /// Creates the time-series table `plant.meters`, and lets its ranges spread.
-pub(crate) fn create_meters(world: &World) {
+pub(crate) fn create_time_series_table(world: &World) {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
     world.cluster().create_table(table).unwrap();
     world.advance(15 * MINUTE);
@@ -93,7 +93,7 @@ pub(crate) fn create_meters(world: &World) {
 /// A cluster with a time-series table, whose counts of rows a test can see and disturb.
 struct Plant {
     world: World,
-    source: Arc<Source>,
+    source: Arc<RowCounter>,
     cluster: Cluster,
 }
 
@@ -105,9 +105,9 @@ impl Plant {
 
     async fn on(world: World) -> Self {
         world.add_host(SimHost::numbered(9));
-        create_meters(&world);
+        create_time_series_table(&world);
 
-        let source = Source::new(&world);
+        let source = RowCounter::new(&world);
         let facts = source.clone();
         let builder =
             ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });

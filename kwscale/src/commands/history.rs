@@ -85,7 +85,9 @@ mod tests {
     use crate::open::JournalPlace;
     use crate::screen::history::{describe_running, operations_table};
     use crate::screen::operations::details_text;
-    use crate::screen::tests::{NO_JOURNAL_OPTION, a_ledger, a_snapshot, assert_screen, global, sample};
+    use crate::screen::tests::{
+        NO_JOURNAL_OPTION, a_ledger, assert_screen, global, running_scale_in, sample,
+    };
 
     fn write_one_sample_a_day(journals: &JournalPlace, names: &[&str]) {
         for (day, name) in (1..).zip(names) {
@@ -164,7 +166,7 @@ mod tests {
 
     #[test]
     fn status_of_a_running_operation_matches_snapshots() {
-        let running_scale_in = a_snapshot();
+        let running_scale_in = running_scale_in();
         assert_screen("status_while_one_runs", |_| with_zeroed_times(&describe_running(&running_scale_in)));
     }
 }

@@ -46,12 +46,12 @@ fn started_text(running: &Snapshot, watch: &str, log: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{NO_JOURNAL_OPTION, a_snapshot, assert_screen, global};
+    use crate::screen::tests::{NO_JOURNAL_OPTION, assert_screen, global, running_scale_in};
 
     #[test]
     fn detach_message_matches_snapshots() {
         let watch = command_in(&global(), NO_JOURNAL_OPTION, "watch");
         let log = Path::new("kwscale-journal/operation.log");
-        assert_screen("detached", |_| started_text(&a_snapshot(), &watch, log));
+        assert_screen("detached", |_| started_text(&running_scale_in(), &watch, log));
     }
 }

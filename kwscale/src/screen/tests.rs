@@ -51,7 +51,7 @@ pub(crate) fn a_ledger(name: &str, records: usize) -> Ledger {
 }
 
 /// Returns the snapshot of a scale-in that is moving replicas.
-pub(crate) fn a_snapshot() -> kwdb_scale::Snapshot {
+pub(crate) fn running_scale_in() -> kwdb_scale::Snapshot {
     let began = "2020-06-01T02:14:00Z";
     let fields = serde_json::json!({
         "id": "1", "goal": "scale-in of n5 (node 5)", "began": began, "since": began, "by": "ops@bastion", "pid": 19918,

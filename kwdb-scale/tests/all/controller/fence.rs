@@ -5,7 +5,7 @@ use kwdb_scale::core::fact::Fact;
 use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode, StartOutcome, StopNode};
 
 use super::*;
-use crate::short_replicas::{Source, create_meters, ignore_progress};
+use crate::short_replicas::{RowCounter, create_time_series_table, ignore_progress};
 use crate::switches::Switches as _;
 
 impl Scene {
@@ -176,8 +176,8 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
 async fn controller_compares_rows_only_once_when_it_plans_a_repair_with_two_spares() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // The cluster gets a time-series table, and `spy` records each query that counts its rows.
-    create_meters(&scene.world);
-    let spy = Source::new(&scene.world);
+    create_time_series_table(&scene.world);
+    let spy = RowCounter::new(&scene.world);
     let same_spy = spy.clone();
     scene.restart_with_ports(move |ports| Ports { facts: same_spy.clone(), ..ports }).await;
 
@@ -203,7 +203,7 @@ async fn controller_compares_rows_only_once_when_it_plans_a_repair_with_two_spar
 async fn running_node_is_not_fenced_if_another_lacks_rows() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // The cluster gets a time-series table.
-    create_meters(&scene.world);
+    create_time_series_table(&scene.world);
     scene.world.cut_off("n3");
     scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
 
@@ -217,7 +217,7 @@ async fn running_node_is_not_fenced_if_another_lacks_rows() {
 async fn controller_cannot_ignore_short_replicas() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // The replicas of a time-series table on n2 become short of rows.
-    create_meters(&scene.world);
+    create_time_series_table(&scene.world);
     scene.world.cluster().lose_rows(NodeId(2));
 
     // The test's service sets `ShortReplicas::Ignore` for every change. The addition of n7 is refused all the
