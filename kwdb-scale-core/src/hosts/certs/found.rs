@@ -240,7 +240,7 @@ bound() { if [ "$1" = tar ]; then (exit 124); else "$@"; fi; }
 
     #[test]
     #[ignore = "slow"]
-    fn only_an_intact_archive_of_the_cas_two_files_is_usable() {
+    fn an_archive_is_usable_only_if_it_is_intact_and_has_exactly_ca_crt_and_ca_key() {
         let dir = std::env::temp_dir().join(format!("kwdb-archive-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let file = dir.join("kaiwudb_certs.tar.gz");

@@ -57,20 +57,30 @@ impl CertificateIssuer for Vault {
     }
 }
 
-#[tokio::test]
-async fn a_custom_issuer_provides_the_certificates_of_a_host() {
-    let machine = Machine::new("vault");
-    machine.install_old_set();
+fn kwbase_with_vault_as_issuer(machine: &Machine) -> Kwbase<LocalShell> {
     let kwbase = Kwbase::new(Arc::new(LocalShell::default()), [machine.host.clone()]).unwrap();
-    let kwbase = kwbase.with_authority(Authority::new(Arc::new(Vault)));
+    kwbase.with_authority(Authority::new(Arc::new(Vault)))
+}
 
-    // This issuer cannot provide an archive, so the old certificates stay.
+#[tokio::test]
+async fn an_installation_from_an_archive_fails_if_the_issuer_does_not_export_its_key() {
+    let machine = Machine::new("vault archive");
+    machine.install_old_set();
+    let kwbase = kwbase_with_vault_as_issuer(&machine);
+
     let error = kwbase.install(&job(Certificates::Archive, HAS_OLD_SET)).await.unwrap_err();
+
     assert_eq!(error.kind(), PortErrorKind::Unsupported);
     assert!(error.to_string().contains("the vault does not export its private key"), "{error}");
     machine.assert_has_old_set();
+}
 
-    // It can issue certificates.
+#[tokio::test]
+async fn certificates_from_a_custom_issuer_replace_the_old_ones_until_a_restore() {
+    let machine = Machine::new("vault");
+    machine.install_old_set();
+    let kwbase = kwbase_with_vault_as_issuer(&machine);
+
     kwbase.install(&job(Certificates::Issue, HAS_OLD_SET)).await.unwrap();
     machine.assert_has_new_set();
     assert_eq!(
@@ -177,18 +187,20 @@ async fn an_installation_fails_cleanly_if_the_certificate_directory_is_a_danglin
     assert!(machine.dir().is_symlink(), "the link must stay");
 }
 
+/// The installation fails because a file is in the place of the certificate directory. Its rollback, the
+/// action `restore`, then fails too.
 #[tokio::test]
 async fn an_installation_whose_rollback_fails_is_reported_as_half_done() {
-    for (failure, expected_kind) in [
+    for (rollback_failure, expected_kind) in [
         (Failure::ScriptFails, PortErrorKind::Other),
         // The kind `Unreachable` would imply that nothing was done.
         (Failure::HostUnreachable, PortErrorKind::ConnectionLost),
     ] {
         let machine = Machine::new(&format!("in the way {expected_kind:?}"));
-        // The installation will fail, because a file is in the place of the certificate directory.
         fs::create_dir(machine.dir().parent().unwrap()).unwrap();
         fs::write(machine.dir(), "somebody's").unwrap();
-        let failing_rollback = LocalShell { fails: Some(("restore", failure)), ..LocalShell::default() };
+        let failing_rollback =
+            LocalShell { fails: Some(("restore", rollback_failure)), ..LocalShell::default() };
         let kwbase = kwbase(&machine, failing_rollback);
         let job = job(Certificates::Issue, NO_OLD_SET);
 
@@ -206,32 +218,38 @@ async fn an_installation_whose_rollback_fails_is_reported_as_half_done() {
     }
 }
 
+/// Returns `None` if `shell` is not installed.
+fn machine_whose_sh_is(shell: &str) -> Option<Machine> {
+    let path = std::env::var("PATH").unwrap();
+    let program = path.split(':').map(|dir| PathBuf::from(dir).join(shell)).find(|file| file.exists())?;
+
+    let mut machine = Machine::new(&format!("unread {shell}"));
+    fs::create_dir(machine.root.join("bin")).unwrap();
+    std::os::unix::fs::symlink(program, machine.root.join("bin/sh")).unwrap();
+    let search_path = format!("{}:{path}", machine.root.join("bin").display());
+    machine.host.env.insert("PATH".to_owned(), search_path);
+    Some(machine)
+}
+
+/// A script sees a lost connection as a closed output.
+fn disconnecting_in(action: &'static str) -> Arc<LocalShell> {
+    Arc::new(LocalShell { closes_output_of: Some(action), ..LocalShell::default() })
+}
+
 /// A connection that is lost while keys are generated leaves none of them behind, with any `sh`.
 #[tokio::test]
 async fn a_lost_connection_leaves_no_temporary_keys() {
-    let path = std::env::var("PATH").unwrap();
     for shell in ["dash", "bash", "busybox"] {
-        let installed = path.split(':').map(|dir| PathBuf::from(dir).join(shell)).find(|file| file.exists());
-        let Some(program) = installed else { continue };
-
-        // This shell is the machine's `sh`.
-        let mut machine = Machine::new(&format!("unread {shell}"));
-        fs::create_dir(machine.root.join("bin")).unwrap();
-        std::os::unix::fs::symlink(program, machine.root.join("bin/sh")).unwrap();
-        let search_path = format!("{}:{path}", machine.root.join("bin").display());
-        machine.host.env.insert("PATH".to_owned(), search_path);
+        let Some(mut machine) = machine_whose_sh_is(shell) else { continue };
 
         let order = order(&["10.0.0.5"]);
         let set = machine.issuer().issue(&order).await.unwrap();
         let archive = machine.issuer().archive(&order).await.unwrap();
 
-        // A script sees a lost connection as a closed output.
-        let disconnecting_in =
-            |action| Arc::new(LocalShell { closes_output_of: Some(action), ..LocalShell::default() });
         let assert_no_keys_are_left = |machine: &Machine| {
             let case = format!("{shell} {:?}", machine.transport);
             assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new(), "{case}");
-            assert!(!machine.beside("new").exists(), "{case}");
+            assert!(!machine.beside("new").exists(), "nothing may remain staged: {case}");
         };
 
         machine.transport = disconnecting_in("issue");

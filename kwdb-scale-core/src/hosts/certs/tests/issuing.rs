@@ -105,7 +105,7 @@ async fn issuing_fails_for_an_unsafe_or_missing_node_name() {
     assert_kwbase_issued_nothing(&machine);
 }
 
-/// `clean` removes the temporary directories whose names have the tag.
+/// `clean` removes the temporary directories whose names have the tag, so a path could lead it elsewhere.
 #[tokio::test]
 async fn cleaning_rejects_a_tag_that_is_a_path() {
     let machine = Machine::new("refuse tag");
@@ -117,7 +117,7 @@ async fn cleaning_rejects_a_tag_that_is_a_path() {
 }
 
 #[tokio::test]
-async fn inspecting_the_ca_reports_the_state_of_its_key() {
+async fn inspecting_the_ca_shows_if_its_key_fits_its_certificate() {
     let machine = Machine::new("unable");
     let look = async || machine.issuer().authority(DEADLINE).await.unwrap();
     let openssl = |args: &[&str]| {
@@ -126,7 +126,7 @@ async fn inspecting_the_ca_reports_the_state_of_its_key() {
         made.is_ok_and(|made| made.status.success())
     };
 
-    // Without openssl, the result is unknown and names that reason.
+    // The inspection compares them with openssl, so the result is unknown where that is not installed.
     let has_openssl = openssl(&["version"]);
     let assert_key_match = |found: Option<Fact<KeyMatch>>, known: KeyMatch| {
         if has_openssl {
@@ -137,9 +137,6 @@ async fn inspecting_the_ca_reports_the_state_of_its_key() {
     };
 
     // The machine's key file holds no real key at first.
-    let key = machine.root.join("ca/ca.key");
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    assert_eq!(look().await.key_mode, Some(0o644));
     assert_key_match(look().await.key, KeyMatch::NoKey);
 
     // A real key, but not that of the certificate.
@@ -149,10 +146,25 @@ async fn inspecting_the_ca_reports_the_state_of_its_key() {
     // A certificate that is made from this key.
     openssl(&["req", "-x509", "-key", "ca.key", "-subj", "/CN=KWDB CA", "-out", "ca.crt"]);
     assert_key_match(look().await.key, KeyMatch::Fits);
+}
 
-    // No key file.
+#[tokio::test]
+async fn inspecting_the_ca_reports_the_mode_of_its_key_file() {
+    let machine = Machine::new("key mode");
+    fs::set_permissions(machine.root.join("ca/ca.key"), fs::Permissions::from_mode(0o644)).unwrap();
+
+    let found = machine.issuer().authority(DEADLINE).await.unwrap();
+
+    assert_eq!(found.key_mode, Some(0o644));
+}
+
+#[tokio::test]
+async fn a_ca_without_a_key_file_cannot_sign() {
+    let machine = Machine::new("no key");
     fs::remove_file(machine.root.join("ca/ca.key")).unwrap();
-    let found = look().await;
+
+    let found = machine.issuer().authority(DEADLINE).await.unwrap();
+
     assert_eq!(found.can_sign, Fact::Known(false));
     assert_eq!(found.key, None);
     assert_eq!(found.key_mode, None);

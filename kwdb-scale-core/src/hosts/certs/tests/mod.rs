@@ -271,7 +271,7 @@ async fn assert_installation_is_complete(machine: &Machine) {
 /// An installation writes new certificates beside the directory in use (`stage`), and then moves them into
 /// place (`commit`).
 #[tokio::test]
-async fn staged_certificates_are_a_leftover_before_their_commit() {
+async fn staged_certificates_are_reported_as_a_leftover_until_their_commit() {
     let without_old_set = Machine::new("stage first");
     let with_old_set = Machine::new("stage second");
     with_old_set.install_old_set();
@@ -280,9 +280,10 @@ async fn staged_certificates_are_a_leftover_before_their_commit() {
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
         let directory = machine.directory();
 
-        let ca = directory.stage(&set, DEFAULT_OWNER).await.unwrap().ca;
+        let staged = directory.stage(&set, DEFAULT_OWNER).await.unwrap();
+        let staged_ca = Certificate::from_pem(&staged.ca).unwrap();
+        assert_eq!(staged_ca.fingerprint, ca_fingerprint(), "the issued set must have been staged");
 
-        assert_eq!(Certificate::from_pem(&ca).unwrap().fingerprint, ca_fingerprint());
         assert_eq!(directory.inspect(NO_CREATED_DIR).await.unwrap().leftovers.len(), 1, "the staged set");
     }
 }
@@ -652,25 +653,26 @@ async fn a_second_staging_waits_for_the_first() {
     let machine = Machine::new("alone");
     let order = order(&["10.0.0.5"]);
     let archive = machine.issuer().archive(&order).await.unwrap();
+    let stage = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime
+            .block_on(machine.directory().stage_archive(&archive, &order, DEFAULT_OWNER, WITHOUT_CA_KEY))
+            .unwrap();
+    };
 
     // The fake kwbase of the first staging removes this file, and then sleeps for 2 s.
     let slow = machine.root.join("slow");
     fs::write(&slow, "").unwrap();
 
     std::thread::scope(|scope| {
-        let stage = || {
-            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            runtime
-                .block_on(machine.directory().stage_archive(&archive, &order, DEFAULT_OWNER, WITHOUT_CA_KEY))
-                .unwrap();
-        };
         let first = scope.spawn(stage);
-        while slow.exists() {
+        let first_is_asleep = || !slow.exists();
+        while !first_is_asleep() {
             std::thread::sleep(Duration::from_millis(5));
         }
 
-        // Starts while the first run is in progress.
-        scope.spawn(stage).join().unwrap();
+        let second = scope.spawn(stage);
+        second.join().unwrap();
         first.join().unwrap();
     });
 
@@ -696,25 +698,38 @@ async fn the_ca_is_archived_without_leaking_its_key() {
     assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
 }
 
-/// The host issues its own certificates from an archive of the CA (`stage_archive`), and puts them into use
-/// (`commit`).
+/// Lets the host issue its first certificates from an archive of the CA, and puts them into use.
+async fn install_from_archive(machine: &Machine, keep_ca_key: bool) {
+    let order = order(&["10.0.0.5"]);
+    let archive = machine.issuer().archive(&order).await.unwrap();
+    let directory = machine.directory();
+
+    directory.stage_archive(&archive, &order, DEFAULT_OWNER, keep_ca_key).await.unwrap();
+    directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+}
+
 #[tokio::test]
 async fn an_installation_from_the_archive_keeps_the_ca_key_only_on_request() {
     for keep_ca_key in [false, true] {
         let machine = Machine::new(&format!("archive {keep_ca_key}"));
-        let order = order(&["10.0.0.5"]);
-        let archive = machine.issuer().archive(&order).await.unwrap();
-        let directory = machine.directory();
 
-        directory.stage_archive(&archive, &order, DEFAULT_OWNER, keep_ca_key).await.unwrap();
-        directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+        install_from_archive(&machine, keep_ca_key).await;
 
         assert_eq!(machine.dir().join("ca.key").exists(), keep_ca_key);
         assert!(!machine.dir().join(archive::NAME).exists());
-        assert_eq!(directory.inspect(NO_CREATED_DIR).await.unwrap().key_faults(), Vec::<String>::new());
+        let look = machine.directory().inspect(NO_CREATED_DIR).await.unwrap();
+        assert_eq!(look.key_faults(), Vec::<String>::new());
+    }
+}
 
-        // An undo removes every file, including a CA key that was kept.
-        directory.restore(NO_OLD_SET, keep_ca_key, NO_CREATED_DIR).await.unwrap();
+#[tokio::test]
+async fn a_restore_removes_every_file_of_an_installation_from_the_archive() {
+    for keep_ca_key in [false, true] {
+        let machine = Machine::new(&format!("undo archive {keep_ca_key}"));
+        install_from_archive(&machine, keep_ca_key).await;
+
+        machine.directory().restore(NO_OLD_SET, keep_ca_key, NO_CREATED_DIR).await.unwrap();
+
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
         assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
     }
@@ -757,7 +772,9 @@ async fn the_ca_archive_is_uploaded_intact_as_a_private_file() {
 
     assert_eq!(fs::metadata(&upload.file).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(Archive::open(&fs::read(&upload.file).unwrap()).unwrap(), upload.archive);
-    assert_eq!(upload.faults_if_present(&upload.archive.authority().fingerprint).await.unwrap(), "");
+    let expected_ca = &upload.archive.authority().fingerprint;
+    let faults = upload.faults_if_present(expected_ca).await.expect("the archive must be present");
+    assert_eq!(faults, "");
 }
 
 #[tokio::test]
@@ -983,9 +1000,8 @@ fn near_the_end_of_the_ca_a_lifetime_is_shortened_to_end_an_hour_before_it() {
     assert_eq!(shortened_lifetime(&ca, late).as_deref(), Some("99h"));
 }
 
-/// "Soon" is within 30 days.
 #[test]
-fn a_certificate_may_expire_soon_only_together_with_its_ca() {
+fn a_certificate_in_its_last_30_days_is_accepted_only_if_its_ca_expires_with_it() {
     let days = |count: i64| jiff::SignedDuration::from_hours(24 * count);
     let node = Certificate::from_pem(&sample_file("node.crt")).unwrap();
     let mut ca = Certificate::from_pem(&sample_file("ca.crt")).unwrap();
