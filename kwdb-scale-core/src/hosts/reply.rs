@@ -64,7 +64,12 @@ mod tests {
         for cut in ["", "La\0", "La\0E"] {
             assert!(!Reply::read(cut).is_complete(), "{cut:?}");
         }
-        // The item `Lc` lacks its NUL, and is dropped.
-        assert_eq!(Vec::from_iter(Reply::read("La\0Mx\0Lb\0Lc").all('L')), ["a", "b"]);
+    }
+
+    #[test]
+    fn an_item_that_was_cut_off_before_its_nul_is_dropped() {
+        let reply = Reply::read("La\0Mx\0Lb\0Lc");
+        let values_with_tag_l = Vec::from_iter(reply.all('L'));
+        assert_eq!(values_with_tag_l, ["a", "b"]);
     }
 }

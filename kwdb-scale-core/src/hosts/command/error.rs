@@ -281,14 +281,12 @@ mod tests {
         assert!(text.contains("Killed") && !text.contains("secret"), "{text}");
     }
 
-    /// `Said` holds what kwbase printed. Without it, "connection refused" is about SSH, and says nothing of
-    /// the node.
     #[test]
-    fn only_the_output_of_kwbase_shows_that_a_node_refused() {
-        let error = || PortError::new(PortErrorKind::Unreachable, "ssh n1: connection refused");
-        assert!(!node_refused(&error()));
-        assert!(node_refused(
-            &error().with_source(Said("dial tcp 10.0.0.4:26257: connect: connection refused".into()))
-        ));
+    fn a_refused_connection_is_blamed_on_the_node_only_if_kwbase_reported_it() {
+        let error = PortError::new(PortErrorKind::Unreachable, "ssh n1: connection refused");
+        assert!(!node_refused(&error));
+
+        let output_of_kwbase = Said("dial tcp 10.0.0.4:26257: connect: connection refused".into());
+        assert!(node_refused(&error.with_source(output_of_kwbase)));
     }
 }

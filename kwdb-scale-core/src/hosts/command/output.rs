@@ -394,30 +394,41 @@ mod tests {
     }
 
     #[test]
-    fn clean_removes_colours_and_redacts_passwords() {
+    fn cleaned_output_has_no_colours_or_passwords() {
         let text = "\u{1b}[1;31mbad\u{1b}[0m postgresql://root:se@cret@h:1/db?x --import-password=abc\nnext";
         assert_eq!(
             clean(text),
             "bad postgresql://root:[redacted]@h:1/db?x --import-password=[redacted]\nnext"
         );
+    }
+
+    #[test]
+    fn the_word_password_in_a_sentence_is_not_redacted() {
         assert_eq!(clean("password authentication failed"), "password authentication failed");
     }
 
     #[test]
-    fn start_failures_are_recognised_by_their_text() {
+    fn a_start_in_the_wrong_mode_is_recognised() {
         assert_eq!(
             start_failure(
                 "ERROR: Check start mode failed! Node start mode is start, should be start-single-replica\n"
             ),
             Some(StartFailure::StartMode { is: StartMode::MultiReplica, should: StartMode::SingleReplica })
         );
+    }
+
+    #[test]
+    fn a_port_in_use_is_recognised_with_its_flag() {
         assert_eq!(
             start_failure(
                 "ERROR: consider changing the port via --http-addr: listen tcp: bind: address already in use"
             ),
             Some(StartFailure::PortInUse { flag: Some("--http-addr".into()) })
         );
+    }
 
+    #[test]
+    fn an_address_that_the_machine_lacks_is_not_mistaken_for_a_port_in_use() {
         for message in ["cannot assign requested address", "Cannot assign requested address (os error 99)"] {
             let text = format!(
                 "ERROR: consider changing the port via --listen-addr: listen tcp 10.0.0.7:26257: bind: {message}"
@@ -428,7 +439,10 @@ mod tests {
             assert!(advice.contains("address in --listen-addr does not belong to the machine"), "{advice}");
             assert!(!advice.contains("in use"), "{advice}");
         }
+    }
 
+    #[test]
+    fn a_name_that_cannot_be_resolved_is_recognised_with_its_flag() {
         for message in [
             // The first message was recorded from KWDB V3.2.1.
             "failed to start server: invalid --brpc-addr: lookup db5.example.org on 10.255.255.53:53: no such host",
@@ -442,12 +456,19 @@ mod tests {
             assert_eq!(failure, expected);
             assert!(failure.advice().contains("cannot resolve db5.example.org in --brpc-addr"));
         }
+    }
 
+    #[test]
+    fn an_incomplete_or_unknown_flag_is_recognised() {
         assert_eq!(start_failure("--brpc-addr's port not specified"), Some(StartFailure::BrpcPort));
         assert_eq!(
             start_failure("unknown flag: --use-raft-store"),
             Some(StartFailure::UnknownFlag("--use-raft-store".into()))
         );
+    }
+
+    #[test]
+    fn other_output_is_no_start_failure() {
         assert_eq!(start_failure("all is well"), None);
     }
 }

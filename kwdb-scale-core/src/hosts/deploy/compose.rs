@@ -236,13 +236,15 @@ false
         (mode, host)
     }
 
+    /// `FILE` is the installer's compose file for a secure node at 10.0.0.4:26258. It mounts /data/kw as the
+    /// store, and publishes the container's port 26257 as 26258, and 27257 for brpc. Its last line runs
+    /// kwbase, and ends with `--join 10.0.0.4:26258`.
     #[test]
     fn a_compose_file_that_differs_from_the_configuration_is_a_fault() {
-        // The installer's MODE file and the host's configuration both agree with the compose file `FILE`: a
-        // secure node at 10.0.0.4:26258, with its data in /data/kw.
+        // The installer's MODE file and the host's configuration both agree with `FILE`.
         let (mode, host) = matching_mode_and_host();
-        let fault_of = |text: &str, host: &KwbaseHost| file_fault(text, &mode, host);
-        assert_eq!(fault_of(FILE, &host), None);
+        let fault_of = |text: &str| file_fault(text, &mode, &host);
+        assert_eq!(fault_of(FILE), None);
 
         // `deploy.sh` adds its `--join` to every line that names kwbase, so there must be exactly one.
         let no_kwbase_line = "has 0 lines with";
@@ -270,7 +272,7 @@ false
             ("- 27257:", "- 27258:", "does not publish port 27257 for brpc"),
         ] {
             assert!(FILE.contains(from), "{from}");
-            let (fault, _) = fault_of(&FILE.replacen(from, to, 1), &host).unwrap_or_default();
+            let (fault, _) = fault_of(&FILE.replacen(from, to, 1)).unwrap_or_default();
             assert!(fault.contains(words), "{words}: {fault}");
         }
     }

@@ -274,22 +274,22 @@ mod tests {
         format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "")
     }
 
-    /// Lines that begin with `kwdb-scale` come from `join.sh`: `exit` has the exit code of `deploy.sh`, and
-    /// `died` says that the node's process has ended.
+    /// Our wrapper `join.sh` appends lines to the output of `deploy.sh`: its exit code, `died` if the node's
+    /// process has ended, and the node's log.
     #[test]
-    fn a_join_whose_node_has_died_reports_that_instead_of_the_result_of_deploy_sh() {
-        let killed = "Terminated
+    fn the_death_of_the_node_explains_a_failed_join_whatever_deploy_sh_printed() {
+        let died_after = |error| error_line(error) + "kwdb-scale exit 1\nkwdb-scale died\n";
+        let died_and_deploy_sh_was_killed = "Terminated
 kwdb-scale exit 143
 kwdb-scale died
 kwdb-scale log no such flag
 ";
-        let exit_1_and_died = "kwdb-scale exit 1
-kwdb-scale died
-";
-        let join_failed = error_line("Join to cluster failed. For more information, check kwbase's log.");
-        let start_failed = error_line("Start KaiwuDB failed.");
 
-        for text in [killed.to_owned(), join_failed + exit_1_and_died, start_failed + exit_1_and_died] {
+        for text in [
+            died_after("Join to cluster failed. For more information, check kwbase's log."),
+            died_after("Start KaiwuDB failed."),
+            died_and_deploy_sh_was_killed.to_owned(),
+        ] {
             let explanation = explain_failed_join(EXIT_1, &text);
             assert!(explanation.contains(NODE_HAS_DIED), "{explanation}");
             assert!(!explanation.contains("the node runs"), "{explanation}");
@@ -312,41 +312,44 @@ kwdb-scale died
         }
     }
 
-    /// `join.sh` wraps `deploy.sh`. It prints `kwdb-scale exit` with the exit code of `deploy.sh`, and
-    /// `kwdb-scale failed` with a failure of its own.
     #[test]
-    fn a_join_that_did_not_run_to_its_end_reports_why() {
-        const KILLED: CommandEnd = CommandEnd::Signal(9);
-        const PREPARATION_FAILED: CommandEnd = CommandEnd::Exit(96);
+    fn a_killed_join_is_explained_by_its_signal_and_its_last_output() {
+        let killed = CommandEnd::Signal(9);
 
-        let backup_failed = "cp: no space left
+        let explanation = explain_failed_join(killed, "");
+        let expected = "ended early (signal 9) and printed nothing; check whether the host restarted";
+        assert!(explanation.contains(expected), "{explanation}");
+
+        let explanation = explain_failed_join(killed, "sh: fork: no memory\n");
+        let expected = "ended early (signal 9); its last output was: sh: fork: no memory";
+        assert!(explanation.contains(expected), "{explanation}");
+    }
+
+    /// Our wrapper `join.sh` reports a failure of its own as `kwdb-scale failed`.
+    #[test]
+    fn a_failed_backup_before_the_join_is_reported_with_its_cause() {
+        let preparation_failed = CommandEnd::Exit(96);
+        let output = "cp: no space left
 kwdb-scale failed x could not be kept aside
 ";
-        let restore_failed = "tar: x
+
+        let explanation = explain_failed_join(preparation_failed, output);
+        let expected = "was not run, because x could not be kept aside: cp: no space left; fix that";
+        assert!(explanation.contains(expected), "{explanation}");
+    }
+
+    #[test]
+    fn a_failed_restore_after_a_failed_join_is_reported_with_its_own_cause() {
+        // `deploy.sh` fails in tar, and then our wrapper `join.sh` fails in cp.
+        let output = "tar: x
 kwdb-scale exit 2
 cp: read-only
 kwdb-scale failed the unit could not be put back
 ";
 
-        // Each case has the exit status of `join.sh`, its output, and a part of the explanation.
-        for (end, text, expected) in [
-            (
-                PREPARATION_FAILED,
-                backup_failed,
-                "was not run, because x could not be kept aside: cp: no space left; fix that",
-            ),
-            (KILLED, "", "ended early (signal 9) and printed nothing; check whether the host restarted"),
-            (
-                KILLED,
-                "sh: fork: no memory\n",
-                "ended early (signal 9); its last output was: sh: fork: no memory",
-            ),
-            // A failed restore is reported with its own reason.
-            (EXIT_1, restore_failed, "\nthe unit could not be put back: cp: read-only"),
-        ] {
-            let words = explain_failed_join(end, text);
-            assert!(words.contains(expected), "{expected}: {words}");
-        }
+        let explanation = explain_failed_join(EXIT_1, output);
+        let expected = "\nthe unit could not be put back: cp: read-only";
+        assert!(explanation.contains(expected), "{explanation}");
     }
 
     /// Runs `join.sh` in a temporary tree without systemd. `deploy` is the body of a fake `deploy.sh`.
@@ -397,18 +400,24 @@ kwdb-scale failed the unit could not be put back
     }
 
     #[test]
-    fn the_join_script_reports_why_it_failed() {
+    fn the_join_script_reports_the_output_and_exit_code_of_a_failed_deploy_sh() {
         // The last line has no line break, as after a prompt on a terminal.
         let failing_deploy_sh = "printf 'out of luck'; exit 3";
         let report = run_join(failing_deploy_sh, |_intact_installation| {});
         assert!(report.contains("out of luck") && report.contains("exit code 3"), "{report}");
+    }
 
-        // The installation has no MODE file.
+    #[test]
+    fn deploy_sh_is_not_run_if_the_installers_mode_file_is_missing() {
         let empty_deploy_sh = "";
         let report =
             run_join(empty_deploy_sh, |dir| std::fs::remove_file(dir.join("etc/kaiwudb/info/MODE")).unwrap());
         assert!(report.contains("was not run, because") && report.contains("No such file"), "{report}");
+    }
 
+    #[test]
+    fn a_join_fails_if_the_backup_of_an_earlier_join_cannot_be_restored() {
+        let empty_deploy_sh = "";
         // The backup of an earlier join is marked as complete, but has no files.
         let report = run_join(empty_deploy_sh, |dir| {
             std::fs::create_dir(dir.join("etc/kaiwudb/before-join")).unwrap();

@@ -351,9 +351,8 @@ Commands:
         assert_eq!(judge(ScriptCommand::Join, OK, usage), Err(DeployError::Usage));
     }
 
-    /// KWDB's `deploy.sh` prints its errors as text. Each known message becomes a variant of `DeployError`.
     #[test]
-    fn errors_on_standard_output_are_typed() {
+    fn known_error_messages_of_deploy_sh_are_recognised() {
         use ScriptCommand::{Decommission, Join};
 
         let failure = failure_after_printing(Join, "KaiwuDB does not exist. Please install KaiwuDB first.");
@@ -368,15 +367,29 @@ Commands:
         let failure =
             failure_after_printing(Join, "Start KaiwuDB failed. For more information, check kwbase's log.");
         assert!(matches!(failure, DeployError::Start(_)));
-        let failure =
-            failure_after_printing(Join, "Join to cluster failed. For more information, check kwbase's log.");
-        assert_eq!(failure.kind(), PortErrorKind::Other);
+    }
 
+    #[test]
+    fn errors_without_a_timestamp_are_recognised_too() {
+        use ScriptCommand::Join;
+
+        // `deploy.sh` rejects an address with these words.
         let failure = judge(Join, CommandEnd::Exit(1), "Invalid parameter\n").unwrap_err();
         assert_eq!(failure, DeployError::Address("Invalid parameter".into()));
+
         let wrong_password = "\n\u{1b}[31m[ERROR]\u{1b}[0m Incorrect password.\n";
         let failure = judge(Join, CommandEnd::Exit(1), wrong_password).unwrap_err();
         assert_eq!(failure.kind(), PortErrorKind::Denied);
+    }
+
+    /// The node has started, and may still join.
+    #[test]
+    fn a_join_that_deploy_sh_gave_up_on_has_no_specific_error_kind() {
+        let failure = failure_after_printing(
+            ScriptCommand::Join,
+            "Join to cluster failed. For more information, check kwbase's log.",
+        );
+        assert_eq!(failure.kind(), PortErrorKind::Other);
     }
 
     #[test]
@@ -412,7 +425,7 @@ Commands:
 
     /// "mpp mode" is KWDB's name for a single-replica cluster.
     #[test]
-    fn an_error_of_kwbase_inside_the_script_keeps_its_kind() {
+    fn a_failed_decommission_is_classified_by_the_error_of_kwbase_that_it_quotes() {
         let failure = failure_after_printing(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: rpc error: code = Unknown desc = node cannot be decommissioned \
@@ -421,7 +434,7 @@ Commands:
         let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);
         assert_eq!(failure.kind(), PortErrorKind::SingleReplica, "{}", failure.chain());
 
-        // kwbase was called without a node id.
+        // A wrong command line, here without a node id, counts as an error of the configuration.
         let failure = failure_after_printing(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: requires at least 1 arg(s), only received 0 Failed running \
@@ -431,10 +444,10 @@ Commands:
         assert_eq!(failure.kind(), PortErrorKind::Config, "{}", failure.chain());
     }
 
-    /// `deploy.sh` asks the node for its id. If that fails, it passes the error message to `node
-    /// decommission` in place of the id, so nothing is marked.
+    /// `deploy.sh` asks the node for its id. Without an answer, the script passes the error message to
+    /// kwbase in place of the id. kwbase cannot parse that, and decommissions nothing.
     #[test]
-    fn an_error_message_used_as_a_node_id_is_a_transient_failure() {
+    fn a_decommission_may_be_retried_if_the_node_did_not_tell_its_id() {
         let text = "Decommission from cluster failed: ERROR: unable to parse ERROR:: strconv.ParseInt: parsing \"ERROR:\": \
                     invalid syntax Failed running \"node decommission\" bash: line 2: Is: command not found bash: line 6: \
                     Failed: command not found";

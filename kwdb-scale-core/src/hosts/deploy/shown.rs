@@ -123,24 +123,31 @@ kwdb-scale end
         ))
     }
 
+    /// On a terminal, lines end with CRLF, and control characters may precede them.
+    fn as_on_a_terminal(text: &str) -> String {
+        format!("^@  {}", text.replace('\n', "\r\n"))
+    }
+
     /// `TABLE` has a live node 1, and a node 2 that is down and has `NULL` as its SQL address.
     #[test]
     fn a_status_table_from_a_terminal_is_parsed() {
-        // On a terminal, the table is drawn, lines end with CRLF, and control characters may precede it.
-        let drawn = shown_with_cluster_table(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
+        let shown = shown_with_cluster_table(&as_on_a_terminal(TABLE));
 
-        let nodes: Vec<_> =
-            drawn.cluster.iter().map(|r| (r.node_id.0, r.is_live, r.sql_address.is_some())).collect();
-        let live_with_sql_address = (1, Some(true), true);
-        let down_without_sql_address = (2, Some(false), false);
-        assert_eq!(nodes, [live_with_sql_address, down_without_sql_address]);
-        assert!(drawn.cluster[0].started_at.is_some());
+        let [live, down] = &shown.cluster[..] else { panic!("{:?}", shown.cluster) };
+        assert_eq!((live.node_id.0, live.is_live), (1, Some(true)));
+        assert!(live.sql_address.is_some() && live.started_at.is_some());
+        assert_eq!((down.node_id.0, down.is_live), (2, Some(false)));
+        assert!(down.sql_address.is_none());
+    }
 
-        // The other sections of the sample reply are still read: KWDB runs, `kw-status` has one row, and 17
-        // replicas are left.
-        assert_eq!(drawn.running, Some(true));
-        assert_eq!(drawn.kw_status.len(), 1);
-        assert_eq!(drawn.progress, Some(17));
+    /// In the sample reply, KWDB runs, `kw-status` has one row, and 17 replicas are left.
+    #[test]
+    fn the_sections_around_a_table_from_a_terminal_are_parsed() {
+        let shown = shown_with_cluster_table(&as_on_a_terminal(TABLE));
+
+        assert_eq!(shown.running, Some(true));
+        assert_eq!(shown.kw_status.len(), 1);
+        assert_eq!(shown.progress, Some(17));
     }
 
     #[test]

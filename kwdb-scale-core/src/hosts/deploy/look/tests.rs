@@ -203,13 +203,18 @@ fn a_secure_join_is_refused_if_the_certificate_directory_is_missing_or_holds_a_s
     }
 }
 
-/// For a container, `deploy.sh` calls docker, and needs a terminal, which the program script(1) provides.
+/// `deploy.sh` calls docker without sudo, so no answer from docker counts as a denial.
 #[test]
-fn a_container_cannot_join_without_docker_or_a_terminal() {
+fn a_container_cannot_join_without_access_to_docker() {
+    // The sound installation is on bare metal, so its inspection has no answer from docker.
     let without_docker = sound_installation_except(&[MODE_FILE_SAYS_CONTAINER]);
     let error = check_join(&without_docker, &insecure_host()).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied);
+}
 
+/// For a container, `deploy.sh` needs a terminal, which the program script(1) provides.
+#[test]
+fn a_container_cannot_join_without_a_terminal() {
     let without_terminal =
         sound_installation_except(&[MODE_FILE_SAYS_CONTAINER, DOCKER_BUT_NO_SCRIPT_PROGRAM]);
     let error = check_join(&without_terminal, &insecure_host()).unwrap_err();
@@ -253,10 +258,14 @@ fn a_sound_container_may_join() {
 
 #[test]
 fn the_release_of_an_image_is_read_from_the_output_of_kwbase_version() {
-    let output_of_sound_image = "KaiwuDB Version: V3.2.1";
+    // In the sound container, it prints "KaiwuDB Version: V3.2.1".
     assert_eq!(sound_container().image_release(), Fact::Known("V3.2.1".to_owned()));
+}
 
-    let found = sound_container_except(&[Edit(output_of_sound_image, "docker: x\nno such image")]);
+#[test]
+fn the_release_of_a_missing_image_is_unknown() {
+    let error_in_place_of_version = Edit("KaiwuDB Version: V3.2.1", "docker: x\nno such image");
+    let found = sound_container_except(&[error_in_place_of_version]);
     assert!(found.image_release().why_unknown().unwrap().contains("reports 'no such image'"));
 }
 
@@ -342,16 +351,21 @@ fn a_unit_whose_file_is_unreadable_is_refused() {
     assert_unit_is_refused(&sound_installation_except(&[UNIT_FILE_UNREADABLE]), "cannot be read");
 }
 
+fn installation_with_command_in_unit_file(command: &str) -> Installation {
+    sound_installation_except(&[Edit(&format!("L{EXEC}"), &format!("L{command}"))])
+}
+
+fn installation_with_command_loaded_by_systemd(command: &str) -> Installation {
+    sound_installation_except(&[Edit(&format!("argv[]={EXEC}"), &format!("argv[]={command}"))])
+}
+
 #[test]
 fn a_unit_whose_file_differs_from_what_systemd_has_loaded_is_refused() {
-    // The reply has the command `EXEC` twice: from the file after `L`, and from systemd after `argv[]=`.
-    let in_file = format!("L{EXEC}");
-    let loaded = format!("argv[]={EXEC}");
-    let file_has_continuation_line = Edit(&in_file, "L/k/kwbase start \\");
-    let other_command_is_loaded = Edit(&loaded, "argv[]=/k/kwbase start --insecure");
+    let with_continuation_line = installation_with_command_in_unit_file("/k/kwbase start \\");
+    let with_other_command = installation_with_command_loaded_by_systemd("/k/kwbase start --insecure");
 
-    for edit in [file_has_continuation_line, other_command_is_loaded] {
-        assert_unit_is_refused(&sound_installation_except(&[edit]), "run systemctl daemon-reload");
+    for installation in [with_continuation_line, with_other_command] {
+        assert_unit_is_refused(&installation, "run systemctl daemon-reload");
     }
 }
 
@@ -418,7 +432,8 @@ fn several_obstacles_are_reported_together() {
     assert_eq!(bad.unfit.len(), 1, "the address: {bad:?}");
 }
 
-/// Other facts of the host report both already.
+/// A running node and a wrong start mode do prevent a join. But the host's general inspection finds them, so
+/// the operator would be told twice.
 #[test]
 fn a_running_node_and_another_start_mode_are_not_repeated_as_join_faults() {
     let unit_starts_single_replica = Edit(" start ", " start-single-replica ");
@@ -500,21 +515,37 @@ fn the_key_of_an_encrypted_store_is_found_with_sudo() {
     assert!(!found.has_certs_dir, "the fake sudo confirms only the key");
 }
 
-/// The directories in which the join writes are tested before anything changes.
-#[test]
-fn unwritable_directories_are_reported() {
-    #[derive(Clone, Copy, Debug, PartialEq)]
-    struct Faults {
-        install_dir: usize,
-        ca_dir: usize,
-    }
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Faults {
+    install_dir: usize,
+    ca_dir: usize,
+}
 
+/// Inspects these directories of this machine, as those of a secure host.
+fn count_write_faults(install_dir: &str, ca_dir: Option<&str>) -> Faults {
+    let secure = secure_host();
+    let ca_dir = ca_dir.map(str::to_owned);
+    // With this `root`, the script finds no installation of the machine that runs the test.
+    let host = DeployHost { ca_dir, root: "/none".into(), ..DeployHost::new("n4", install_dir) };
+
+    let argv = inspection_script(&host, &secure).alone();
+    let found = run_inspection(std::process::Command::new(&argv[0]).args(&argv[1..]));
+
+    // A fault of `install_dir` makes the script unusable, and one of `ca_dir` makes the host unfit to join.
+    let facts = found.facts(&host, &secure);
+    let count = |all: &[String]| all.iter().filter(|what| what.contains("cannot create a file")).count();
+    Faults { install_dir: count(&facts.unusable), ca_dir: count(&facts.unfit) }
+}
+
+/// A join writes its output to `install_dir`, and the archive of the CA to `ca_dir`, which defaults to
+/// `install_dir`.
+#[test]
+fn each_unwritable_directory_of_a_join_is_one_fault() {
     let dir = tempfile::tempdir().unwrap();
     let writable = dir.path().to_str().unwrap();
     // Not even root can create a file in /proc.
     let unwritable = "/proc";
     let default_ca_dir = None;
-    let secure = secure_host();
 
     for (install_dir, ca_dir, expected) in [
         (writable, default_ca_dir, Faults { install_dir: 0, ca_dir: 0 }),
@@ -525,22 +556,10 @@ fn unwritable_directories_are_reported() {
         (writable, Some(unwritable), Faults { install_dir: 0, ca_dir: 1 }),
         (writable, Some("/nonexistent"), Faults { install_dir: 0, ca_dir: 1 }),
     ] {
-        let ca_dir = ca_dir.map(str::to_owned);
-        // With this `root`, the script finds no installation of the machine that runs the test.
-        let host = DeployHost { ca_dir, root: "/none".into(), ..DeployHost::new("n4", install_dir) };
-
-        let argv = inspection_script(&host, &secure).alone();
-        let found = run_inspection(std::process::Command::new(&argv[0]).args(&argv[1..]));
-
-        // A fault of `install_dir` makes the script unusable, and one of `ca_dir` makes the host unfit to
-        // join.
-        let facts = found.facts(&host, &secure);
-        let count = |all: &[String]| all.iter().filter(|what| what.contains("cannot create a file")).count();
-        let faults = Faults { install_dir: count(&facts.unusable), ca_dir: count(&facts.unfit) };
-        assert_eq!(faults, expected, "{host:?}: {facts:?}");
+        assert_eq!(count_write_faults(install_dir, ca_dir), expected, "{install_dir} {ca_dir:?}");
     }
 
-    assert_eq!(std::fs::read_dir(writable).unwrap().count(), 0, "nothing is left");
+    assert_eq!(std::fs::read_dir(writable).unwrap().count(), 0, "the inspection must leave no file");
 }
 
 #[test]
