@@ -14,7 +14,7 @@ use crate::hosts::command::{KwbaseHost, Security, StoreSpec};
 use crate::hosts::kwbase::Kwbase;
 use crate::hosts::probe::sh;
 use crate::hosts::reply::Reply;
-use crate::installation::{InstallAction, InstallHost, Installation, PathKind};
+use crate::installation::{InstallAction, InstallHost, Installation, Obstacle, PathKind};
 use crate::ports::{CommandEnd, CommandOutput, MockHostTransport, NodeLifecycle, PortError};
 use crate::start_command::compose;
 use crate::testing::property;
@@ -103,9 +103,16 @@ fn a_copied_unit_differs_only_in_the_new_hosts_values() {
         .replace("--join 10.0.0.1:26257", "--join=10.0.0.1:26257,10.0.0.2:26257");
     assert_eq!(text_of(&recipe, UNIT), expected);
     assert_eq!(text_of(&recipe, ENVIRONMENT), environment);
+}
 
-    let second_copy = copy_of(&recipe.service, &model_files(), &new_host()).unwrap();
-    assert_eq!(text_of(&second_copy, UNIT), expected, "a copy of the copy");
+#[test]
+fn copying_a_copied_unit_to_the_same_host_changes_nothing() {
+    let environment = "KAIWUDB_START_ARG=\"--cache=1GiB\"\n";
+    let first_copy = copy_units(&[INSTALLER_UNIT], environment, &model_files(), &new_host()).unwrap();
+
+    let second_copy = copy_of(&first_copy.service, &model_files(), &new_host()).unwrap();
+
+    assert_eq!(text_of(&second_copy, UNIT), text_of(&first_copy, UNIT));
 }
 
 #[test]
@@ -138,10 +145,12 @@ fn the_new_host_gets_directories_for_its_certificates_its_user_and_its_store() {
 
 /// The model is 10.0.0.1. The new host is 10.0.0.4, is secure, and joins 10.0.0.1 and 10.0.0.2.
 #[test]
-fn flags_are_adapted_where_they_are_written() {
+fn a_flag_is_adapted_in_the_drop_in_or_environment_file_that_sets_it() {
     let mut host = new_host();
     host.stores = vec![StoreSpec::from_flag("path=/a,size=20%"), StoreSpec::new("/b")];
     host.locality = Some("rack=4".into());
+
+    // The model sets its stores in a systemd drop-in, and its locality and address in the variable `MORE`.
     let drop_in = format!(
         r"[Service]
 ExecStart=
@@ -166,14 +175,15 @@ MORE='--locality=rack=4 --advertise-addr=10.0.0.4:26257'
     assert_eq!(text_of(&recipe, ENVIRONMENT), adapted_environment);
 
     // systemd needs the percent sign doubled. The comment stays, and missing flags are appended.
-    let adapted = text_of(&recipe, &format!("{UNIT}.d/1.conf"));
+    let adapted_drop_in = text_of(&recipe, &format!("{UNIT}.d/1.conf"));
     let stores_and_comment = r"  --store=path=/a,size=20%% --store=/b \
 # --store=/older
 ";
-    assert!(adapted.contains(stores_and_comment), "{adapted}");
+    assert!(adapted_drop_in.contains(stores_and_comment), "{adapted_drop_in}");
     assert!(
-        adapted.ends_with("$MORE --join=10.0.0.1:26257,10.0.0.2:26257 --certs-dir=/etc/kaiwudb/certs\n"),
-        "{adapted}"
+        adapted_drop_in
+            .ends_with("$MORE --join=10.0.0.1:26257,10.0.0.2:26257 --certs-dir=/etc/kaiwudb/certs\n"),
+        "{adapted_drop_in}"
     );
 }
 
@@ -224,10 +234,17 @@ fn copied_unit_gives_brpc_a_host_to_listen_on() {
     assert!(text_of(&recipe, UNIT).contains("--listen-addr=0.0.0.0:26257"));
 }
 
+/// Copies a model that has this file to a new host at `address`, and returns the text of the copy.
+fn copy_file_to(address: &str, path: &str, content: &str) -> String {
+    let host = KwbaseHost { advertise_addr: Some(address.into()), ..new_host() };
+    let files = Files { texts: vec![text(path, content)], ..model_files() };
+    let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &files, &host).unwrap();
+    text_of(&recipe, path).to_owned()
+}
+
+/// The new host has the default store, /var/lib/kaiwudb. Its HTTP port is that of the copied unit, 8081.
 #[test]
-fn helper_scripts_and_the_installers_records_name_the_new_host() {
-    let mut host = new_host();
-    host.advertise_addr = Some("10.0.0.4:26300".into());
+fn the_installers_mode_file_gets_the_values_of_the_new_host() {
     let mode_file = |store: &str, port: u16, http_port: u16, address: &str| {
         format!(
             "bare
@@ -243,29 +260,25 @@ false
 "
         )
     };
-    let node_file = |peers: &str| {
-        format!(
-            "{peers}
-22
-ops
-"
-        )
-    };
-    let texts = vec![
-        text("/etc/kaiwudb/info/MODE", &mode_file("/d", 26257, 8080, "10.0.0.1")),
-        text("/etc/kaiwudb/info/NODE", &node_file("10.0.0.2 10.0.0.3")),
-        text("/usr/local/kaiwudb/bin/kw-sql.sh", "sudo -u kaiwudb ./kwbase sql --host=127.0.0.1:26257\n"),
-    ];
+    let original = mode_file("/d", 26257, 8080, "10.0.0.1");
 
-    let recipe =
-        copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &Files { texts, ..model_files() }, &host).unwrap();
+    let copy = copy_file_to("10.0.0.4:26300", "/etc/kaiwudb/info/MODE", &original);
 
-    // MODE gets the new host's address and port, its default store, and the HTTP port of the copied unit,
-    // 8081. NODE gets the members that the new host joins, 10.0.0.1 and 10.0.0.2.
-    let mode = mode_file("/var/lib/kaiwudb", 26300, 8081, "10.0.0.4");
-    assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/MODE"), mode);
-    assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/NODE"), node_file("10.0.0.1 10.0.0.2"));
-    assert!(text_of(&recipe, "/usr/local/kaiwudb/bin/kw-sql.sh").ends_with("--host=127.0.0.1:26300\n"));
+    assert_eq!(copy, mode_file("/var/lib/kaiwudb", 26300, 8081, "10.0.0.4"));
+}
+
+/// The file has the other nodes, the SSH port and the SSH user. The new host joins 10.0.0.1 and 10.0.0.2.
+#[test]
+fn the_installers_node_file_lists_the_members_that_the_new_host_joins() {
+    let copy = copy_file_to("10.0.0.4:26300", "/etc/kaiwudb/info/NODE", "10.0.0.2 10.0.0.3\n22\nops\n");
+    assert_eq!(copy, "10.0.0.1 10.0.0.2\n22\nops\n");
+}
+
+#[test]
+fn a_helper_script_gets_the_port_of_the_new_host() {
+    let original = "sudo -u kaiwudb ./kwbase sql --host=127.0.0.1:26257\n";
+    let copy = copy_file_to("10.0.0.4:26300", "/usr/local/kaiwudb/bin/kw-sql.sh", original);
+    assert!(copy.ends_with("--host=127.0.0.1:26300\n"), "{copy}");
 }
 
 #[test]
@@ -285,29 +298,28 @@ fn a_link_may_not_leave_the_copied_tree() {
 /// `model.sh files` lists what to copy from the model's installation. Here that must be only kwbase, a
 /// library and the link to it.
 #[test]
-fn data_logs_and_keys_are_not_listed() {
+fn data_logs_and_keys_are_not_among_the_files_to_copy() {
     let dir = tempfile::tempdir().unwrap();
     let top = dir.path().canonicalize().unwrap();
-    // `CURRENT` makes bin/old a store, `ts` is passed as a data directory, and bin/spare holds a private key.
-    // The others are recognised by their names.
-    let unlisted = [
-        "bin/ca.key",
-        "bin/nohup.out",
-        "bin/old/CURRENT",
-        "bin/old/1.sst",
-        "kw-certs.tar.gz",
-        "logs/a",
-        "ts/a",
-        "bin/spare",
-    ];
-
-    for name in ["bin/kwbase", "lib/lib a.so.1"].into_iter().chain(unlisted) {
+    let write = |name: &str, content: &str| {
         std::fs::create_dir_all(top.join(name).parent().unwrap()).unwrap();
-        let content = if name == "bin/spare" { "-----BEGIN RSA PRIVATE KEY-----\n" } else { "x" };
         std::fs::write(top.join(name), content).unwrap();
         std::fs::set_permissions(top.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
-    }
+    };
+
+    write("bin/kwbase", "x");
+    write("lib/lib a.so.1", "x");
     symlink("lib a.so.1", top.join("lib/liba.so")).unwrap();
+
+    for excluded_by_name in ["bin/ca.key", "bin/nohup.out", "kw-certs.tar.gz", "logs/a"] {
+        write(excluded_by_name, "x");
+    }
+    // A file `CURRENT` marks a store, and `ts` is a data directory of the node.
+    for data in ["bin/old/CURRENT", "bin/old/1.sst", "ts/a"] {
+        write(data, "x");
+    }
+    // This key is recognised by its content.
+    write("bin/spare", "-----BEGIN RSA PRIVATE KEY-----\n");
 
     // The action `files` takes the program, the user's home, and the node's data directories.
     let at = |name: &str| top.join(name).display().to_string();
@@ -342,29 +354,44 @@ fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
     assert!(!copied_unit(linux_default).contains("ExecStartPre"));
 }
 
-#[test]
-fn the_hosts_options_are_applied_and_shown_without_secrets() {
+const MORE_OPTIONS: &str = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
+
+/// Returns a host that is configured with this cache and with [`MORE_OPTIONS`].
+fn host_with_cache_and_more_options(cache: &str) -> KwbaseHost {
     let mut host = new_host();
-    host.cache = Some("25%".into());
+    host.cache = Some(cache.into());
     host.max_sql_memory = Some("1GiB".into());
     host.extra_flags =
         ["--log-dir=/logs", "--temp-dir=/var/lib/kaiwudb/tmp", "--no-color"].map(String::from).into();
+    host
+}
+
+#[test]
+fn the_hosts_options_replace_the_flags_of_the_model_or_are_appended() {
+    let host = host_with_cache_and_more_options("25%");
+    let environment = "KAIWUDB_START_ARG=\"--cache=1GiB --vmodule=raft\"\n";
+
+    let recipe = copy_units(&[INSTALLER_UNIT], environment, &model_files(), &host).unwrap();
+
+    assert_eq!(text_of(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
+    assert!(text_of(&recipe, UNIT).contains(&format!("{MORE_OPTIONS}\n")));
+}
+
+/// Besides a password, any value that only the model's environment file has may be secret.
+#[test]
+fn the_start_command_in_the_plan_shows_no_secrets() {
+    let host = host_with_cache_and_more_options("25%");
     let environment = "KAIWUDB_START_ARG=\"--cache=1GiB --vmodule=hidden\"\n";
     let unit = INSTALLER_UNIT.replace("  --join", " --import-password=hidden --join");
 
     let recipe = copy_units(&[&unit], environment, &model_files(), &host).unwrap();
 
-    assert_eq!(text_of(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
-    let added = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
-    assert!(text_of(&recipe, UNIT).contains(&format!("{added}\n")));
-
-    // The plan shows neither a password nor a value that only the model's environment file has.
     let command = &recipe.command;
     assert!(
         command.starts_with(&format!("{PROGRAM} start --cache=25% --vmodule=[redacted] --certs-dir=/etc/")),
         "{command}"
     );
-    assert!(command.ends_with(added), "{command}");
+    assert!(command.ends_with(MORE_OPTIONS), "{command}");
     assert!(!command.contains("hidden"), "{command}");
 }
 
@@ -390,17 +417,21 @@ fn an_extra_flag_with_an_asterisk_is_written_without_quotes() {
 }
 
 #[test]
-fn a_bad_extra_flag_is_refused_without_showing_its_value() {
-    // Each case has a flag of the new host, db4, and a part of the refusal.
-    let unsupported = ("--tlcp", "have --tlcp");
-    // One message covers both flags that must equal the model's: "another --max-offset or --cluster-name".
-    let differs_from_model = ("--cluster-name=b", "another --max-offset or");
-    let needs_quotes = ("--x=hidden $a", "--x for host db4");
+fn an_unsupported_extra_flag_is_refused() {
+    let why = copy_with_extra_flags(&["--tlcp"]).err().unwrap();
+    assert!(why.contains("have --tlcp"), "{why}");
+}
 
-    for (flag, named) in [unsupported, differs_from_model, needs_quotes] {
-        let why = copy_with_extra_flags(&[flag]).err().unwrap();
-        assert!(why.contains(named) && !why.contains("hidden"), "{why}");
-    }
+#[test]
+fn a_cluster_name_that_the_model_does_not_have_is_refused() {
+    let why = copy_with_extra_flags(&["--cluster-name=b"]).err().unwrap();
+    assert!(why.contains("another --max-offset or --cluster-name"), "{why}");
+}
+
+#[test]
+fn an_extra_flag_that_needs_quotes_is_refused_without_showing_its_value() {
+    let why = copy_with_extra_flags(&["--x=hidden $a"]).err().unwrap();
+    assert!(why.contains("--x for host db4 would need quotes") && !why.contains("hidden"), "{why}");
 }
 
 const COMPOSE_UNIT: &str = "[Service]
@@ -476,11 +507,12 @@ fn the_unit_of_a_container_runs_the_new_hosts_docker_compose() {
     assert_eq!(text_of(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local/bin", "/bin"));
 }
 
+/// The model runs kwdb/kwdb:3.2.1 as a privileged container with three mounts and 1.5 CPUs. Its environment
+/// file sets `TOKEN`.
 #[test]
 fn a_copied_container_keeps_the_settings_of_the_model() {
     let recipe = copy_container(compose::tests::INSTALLERS, |_unchanged_host| {}).unwrap();
 
-    // These values are those of the model's environment file and compose file.
     assert_eq!(text_of(&recipe, ENVIRONMENT), "TOKEN=secret\n");
     let container = container(&recipe.service).unwrap();
     assert!(container.privileged);
@@ -492,20 +524,29 @@ fn a_copied_container_keeps_the_settings_of_the_model() {
 proptest::proptest! {
     #![proptest_config(property::config(48))]
 
+    /// In these tests, `model` is the installer's compose file for kwdb/kwdb:3.2.1, in a random layout.
     #[test]
-    fn every_spelling_of_a_compose_file_is_copied_with_its_layout(model in compose::tests::spellings()) {
-        // `model` is the installer's compose file, with the same meaning in another layout.
+    fn a_compose_file_of_any_layout_is_copied_with_the_same_flags(model in compose::tests::spellings()) {
         let [recipe, plain] = [&*model, compose::tests::INSTALLERS]
             .map(|text| copy_container(text, |_unchanged_host| {}).unwrap());
         assert_eq!(recipe.service.arguments_on_machine().flags, plain.service.arguments_on_machine().flags);
+    }
 
+    #[test]
+    fn a_copied_compose_file_keeps_its_layout(model in compose::tests::spellings()) {
+        let recipe = copy_container(&model, |_unchanged_host| {}).unwrap();
         let copy = text_of(&recipe, compose::FILE);
+
         // Line breaks, comments, quotes and the byte order mark all stay.
         for kept in ["\n", "\r", "# 注释", "'", "\"", "\u{feff}"] {
             assert_eq!(copy.matches(kept).count(), model.matches(kept).count(), "{copy}");
         }
+    }
 
-        // The shell scripts find the image in the copy too.
+    #[test]
+    fn the_shell_scripts_find_the_image_in_a_copy_of_any_layout(model in compose::tests::spellings()) {
+        let recipe = copy_container(&model, |_unchanged_host| {}).unwrap();
+        let copy = text_of(&recipe, compose::FILE);
         let saved = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&saved, copy).unwrap();
         let [shell, words @ ..] = sh(&[crate::hosts::command::IMAGE, "compose_file=$1; image_tag"]);
@@ -542,17 +583,24 @@ fn a_host_that_does_not_fit_the_container_is_refused() {
     assert!(refusal(|host| host.program = PROGRAM.into()).contains(advice_to_set_program));
 }
 
-#[test]
-fn a_host_with_too_few_cores_or_without_a_time_zone_is_refused() {
+/// Returns the obstacles to a container that mounts /etc/localtime, on a host that reports these facts.
+fn obstacles_on_host_with(facts: &[&str]) -> Vec<Obstacle> {
     let file =
         compose::Compose::parse(&compose::tests::INSTALLERS.replace("/dev:/dev", compose::TIME_ZONE_MOUNT));
-    let unmet = |reply| super::obstacles::unmet_settings(&file, &Reply::read(reply));
+    let reply: String = facts.iter().map(|fact| format!("K{fact}\0")).collect();
+    super::obstacles::unmet_settings(&file, &Reply::read(&reply))
+}
 
-    // The file asks for 1.5 CPUs, and mounts /etc/localtime. Each reply lists facts of the new host, each
-    // between the tag `K` and a NUL.
-    assert_eq!(unmet("Kcores 2\0"), []);
-    assert!(unmet("Kcores 1\0")[0].cure.contains("cpus to at most 1"));
-    assert!(unmet("Kcores 2\0Kno-localtime\0")[0].what.contains("/etc/localtime"));
+/// The compose file asks for 1.5 CPUs.
+#[test]
+fn a_host_with_too_few_cores_for_the_container_is_refused() {
+    assert_eq!(obstacles_on_host_with(&["cores 2"]), []);
+    assert!(obstacles_on_host_with(&["cores 1"])[0].cure.contains("cpus to at most 1"));
+}
+
+#[test]
+fn a_host_without_the_time_zone_file_that_the_container_mounts_is_refused() {
+    assert!(obstacles_on_host_with(&["cores 2", "no-localtime"])[0].what.contains("/etc/localtime"));
 }
 
 #[test]
@@ -575,7 +623,7 @@ fn installation_of_sizes(program_bytes: u64, image_bytes: u64) -> Installation {
     .unwrap()
 }
 
-/// Programs and images are copied in parts of at most 64 MiB.
+/// A copy has parts of at most 64 MiB. Programs fill each part in turn, and an image is divided evenly.
 #[test]
 fn progress_shows_the_bytes_that_are_left_when_each_part_begins() {
     let program_bytes = 65 * MIB;
@@ -635,12 +683,11 @@ fn environment_files_are_found_by_both_names_of_the_property() {
     }
 }
 
-/// The plan of an older version (commit 4ed72f8) has no `command`, `limits` or `existing`, and sets
-/// `vm.max_map_count` in a file of its own.
-#[tokio::test]
-async fn an_installation_that_an_older_version_planned_is_finished_and_removed() {
-    const SYSCTL: &str = "/etc/sysctl.d/60-kaiwudb.conf";
-    let installation: Installation = serde_json::from_value(serde_json::json!({
+const SYSCTL: &str = "/etc/sysctl.d/60-kaiwudb.conf";
+
+/// The plan of an older version (commit 4ed72f8) has no `command`, `limits` or `existing`.
+fn installation_planned_by_older_version() -> Installation {
+    serde_json::from_value(serde_json::json!({
         "model": "db1", "user": "kaiwudb", "group": "kaiwudb", "home": "/home/kaiwudb",
         "paths": [
             {"path": SYSCTL, "kind": "configuration"},
@@ -648,19 +695,31 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
             {"path": PROGRAM, "kind": {"program": {"bytes": TWO_PART_SIZE, "mode": 0o755}}},
         ],
     }))
-    .unwrap();
+    .unwrap()
+}
 
-    // The old plan still gives every action.
+#[test]
+fn the_plan_of_an_older_version_still_gives_every_action() {
+    let installation = installation_planned_by_older_version();
+
+    // Its program is large enough to be copied in two parts.
     let part = |part| InstallAction::Programs { part, of: 2 };
     assert_eq!(
         Vec::from_iter(installation.actions()),
         [InstallAction::Account, part(1), part(2), InstallAction::Service]
     );
+}
+
+/// That version set `vm.max_map_count` in the file `SYSCTL`, which must still be written.
+#[tokio::test]
+async fn an_installation_that_an_older_version_planned_can_be_finished_and_undone() {
+    let installation = installation_planned_by_older_version();
 
     // `perform` runs actions on a mock of the new host, and lists the commands that would change it.
     let (result, changes) = perform(&installation, &[InstallAction::Service, InstallAction::Remove]).await;
 
     result.unwrap();
+    // The setup creates links, writes the files, tries if kwbase runs, and reloads systemd.
     let service_setup = format!("link, write {SYSCTL}, try {PROGRAM}, write {UNIT}, reload");
     assert_eq!(changes, format!("{service_setup}, remove"));
 }
