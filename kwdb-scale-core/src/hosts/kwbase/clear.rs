@@ -105,8 +105,6 @@ mod tests {
     use crate::topology::HostName;
 
     const STORE_MODE: u32 = 0o750;
-    /// A value of `aside`: the data is deleted instead of moved.
-    const DELETE: Option<&Path> = None;
 
     fn host(stores: &[&Path]) -> KwbaseHost {
         let mut host = KwbaseHost::new(HostName::new("n5"), Security::Insecure);
@@ -126,7 +124,7 @@ mod tests {
     }
 
     fn to_delete(path: &Path) -> OldDirectory {
-        old_directory(path, DELETE)
+        old_directory(path, None)
     }
 
     fn to_move(path: &Path, aside: &Path) -> OldDirectory {
@@ -188,14 +186,17 @@ mod tests {
         fs::read_dir(dir).unwrap().count()
     }
 
+    /// A shell would expand this name if it were not passed as an argument.
+    const NAME_THAT_WOULD_TOUCH_CANARY: &str = "a $(touch canary) '\"--x*;";
+
+    /// The operator consents to clearing a directory as it is then: the consent lists its entries.
     #[test]
     #[ignore = "needs root"]
     fn a_store_is_moved_and_an_empty_one_takes_its_place() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
 
-        // A name that a shell would expand if it were not passed as an argument.
-        let a = create_store(&dir, "a $(touch canary) '\"--x*;");
+        let a = create_store(&dir, NAME_THAT_WOULD_TOUCH_CANARY);
         let aside = dir.join("a.node-5");
         let consent = [to_move(&a, &aside)];
 
@@ -206,6 +207,17 @@ mod tests {
         assert_eq!(entry_count(&a), 0);
         assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, STORE_MODE, "as the old store");
         assert!(!Path::new("canary").exists() && !dir.join("canary").exists());
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_repeated_move_keeps_the_data_that_was_moved_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let a = create_store(&dir, NAME_THAT_WOULD_TOUCH_CANARY);
+        let aside = dir.join("a.node-5");
+        let consent = [to_move(&a, &aside)];
+        clear(&host(&[&a]), &consent).unwrap();
 
         assert_a_second_move_overwrites_nothing(&a, &consent);
         assert_a_move_recovers_from_a_crash_before_mkdir(&a, &aside, &consent);
@@ -262,7 +274,7 @@ mod tests {
         fs::create_dir_all(a.join("logs/lost+found/deep")).unwrap();
         let consent = [to_delete(&a)];
 
-        // The file system's own lost+found is created last, so that the consent does not list it.
+        // A consent lists the store's entries, except the file system's own lost+found. So that comes last.
         fs::create_dir_all(a.join("lost+found/#12")).unwrap();
         fs::write(a.join("lost+found/#13"), "recovered").unwrap();
 
@@ -302,29 +314,39 @@ mod tests {
             assert!(error.contains(why) && error.starts_with("host n5"), "{error}");
             assert!(has_store_data(&a) && has_store_data(&b));
         }
-
-        // A directory that the host's configuration lacks is refused too.
-        let error = command(&host(&[&a]), &[to_delete(&b)]).unwrap_err();
-        assert!(error.to_string().contains("is not one of them"), "{error}");
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn nothing_is_touched_when_something_is_mounted_below() {
+    fn a_directory_that_is_not_configured_for_the_host_is_not_cleared() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b");
+
+        let error = command(&host(&[&a]), &[to_delete(&b)]).unwrap_err();
+        assert!(error.to_string().contains("is not one of them"), "{error}");
+    }
+
+    fn tmpfs_at(path: &Path) -> String {
+        format!("mount -t tmpfs none '{}'", path.display())
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn no_store_is_cleared_if_something_is_mounted_inside_one() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
         let a = create_store(&dir, "a");
         let b = create_store(&dir, "b c");
         fs::create_dir_all(b.join("ts db/deep")).unwrap();
 
-        let mount = |at: &Path| format!("mount -t tmpfs none '{}'", at.display());
-        let aside = dir.join("aside");
-        // The operator consents to deleting what is in `a`, and to deleting or moving `b`.
-        let consent = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
+        let delete_both = [to_delete(&a), to_delete(&b)];
+        let delete_a_and_move_b = [to_delete(&a), to_move(&b, &dir.join("aside"))];
 
         for at in [b.join("ts db"), b.join("ts db/deep")] {
-            for aside in [DELETE, Some(&*aside)] {
-                let Some(done) = clear_after_mounting(&mount(&at), &host(&[&a, &b]), &consent(aside)) else {
+            for consent in [&delete_both, &delete_a_and_move_b] {
+                let Some(done) = clear_after_mounting(&tmpfs_at(&at), &host(&[&a, &b]), consent) else {
                     // This machine cannot create a mount namespace.
                     return;
                 };
@@ -335,10 +357,25 @@ mod tests {
                 assert!(has_store_data(&a) && has_store_data(&b));
             }
         }
+    }
 
-        // A mount point in another directory is no obstacle, even if the store's name begins with its name.
+    #[test]
+    #[ignore = "needs root"]
+    fn a_mount_point_whose_name_is_a_prefix_of_a_stores_name_is_no_obstacle() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b c");
+        fs::create_dir_all(b.join("ts db/deep")).unwrap();
         let unrelated = create_store(&dir, "b");
-        clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &consent(DELETE)).unwrap().unwrap();
+        let consent = [to_delete(&a), to_delete(&b)];
+
+        let Some(done) = clear_after_mounting(&tmpfs_at(&unrelated), &host(&[&a, &b]), &consent) else {
+            // This machine cannot create a mount namespace.
+            return;
+        };
+
+        done.unwrap();
         assert_eq!(entry_count(&a), 0);
         assert_eq!(entry_count(&b), 0);
     }
@@ -398,9 +435,12 @@ mod tests {
         let a = create_store(&dir, "a");
         let b = create_store(&dir, "b");
 
-        for aside in [DELETE, Some(&*dir.join("a.aside"))] {
-            // The consent lists what the stores hold now, so it does not cover the file that is added next.
-            let consent = [old_directory(&a, aside), old_directory(&b, aside)];
+        // Each consent lists what the stores hold now, so it does not cover the file that is added next.
+        let aside = dir.join("a.aside");
+        let delete_both = [to_delete(&a), to_delete(&b)];
+        let move_both = [to_move(&a, &aside), to_move(&b, &aside)];
+
+        for consent in [delete_both, move_both] {
             fs::write(b.join("new"), "x").unwrap();
 
             assert!(clear(&host(&[&a, &b]), &consent).is_err());
@@ -410,6 +450,7 @@ mod tests {
         }
     }
 
+    /// A store is cleared only if it still has the entries that the operator's consent lists.
     #[test]
     #[ignore = "needs root"]
     fn the_order_of_the_entries_in_a_consent_does_not_matter() {

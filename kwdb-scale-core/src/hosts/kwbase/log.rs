@@ -78,14 +78,13 @@ mod tests {
     use crate::testing::shellcheck;
 
     #[test]
-    fn statistics_do_not_hide_the_last_warning() {
-        let cause = "W261226 08:00:01.000000 7 gossip/client.go:122  [n?] x509: certificate signed by unknown authority";
+    fn an_excerpt_has_the_last_warning_and_the_last_three_lines_that_are_safe_to_show() {
+        let warning = "W261226 08:00:01.000000 7 gossip/client.go:122  [n?] x509: certificate signed by unknown authority";
         let stats = "I261226 08:00:10.000000 9 server/status/runtime.go:498  [n?] runtime stats: 121 MiB RSS";
-        let config = "I261226 08:00:00.000000 1 util/log/clog.go:1200  [config] arguments: [kwbase start --key=secret]";
-        let log = [cause, stats, stats, stats, stats, config].join("\n");
+        let secret = "I261226 08:00:00.000000 1 util/log/clog.go:1200  [config] arguments: [kwbase start --key=secret]";
+        let log = [warning, stats, stats, stats, stats, secret].join("\n");
 
-        // The excerpt has the warning and the last three lines, but not the arguments, which may be secret.
-        assert_eq!(excerpt(&log), [cause, stats, stats, stats]);
+        assert_eq!(excerpt(&log), [warning, stats, stats, stats]);
     }
 
     #[test]

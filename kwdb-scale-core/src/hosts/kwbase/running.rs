@@ -208,31 +208,32 @@ kwdb-scale end"
         )
     }
 
-    /// The node is at 10.0.0.5:26257 with the store /d/5. `NODE_PROCESS` is a process with that store.
     #[test]
-    fn a_running_node_is_recognised_by_its_store_or_its_port() {
-        let host = host();
+    fn a_node_without_a_process_counts_as_stopped_only_if_the_sockets_are_readable() {
+        assert_eq!(is_running(&host(), &[]), None);
+        assert_eq!(is_running(&host(), &[SOCKETS_READABLE]), Some(false));
+    }
 
-        assert_eq!(is_running(&host, &[]), None, "a machine without a table of sockets");
-        assert_eq!(is_running(&host, &[SOCKETS_READABLE]), Some(false));
+    #[test]
+    fn a_process_counts_as_the_node_only_if_it_has_its_store() {
+        let process_with_other_store = NODE_PROCESS.replace("/d/5/", "/d/6");
 
-        // A process counts only if it has the node's store.
-        assert_eq!(is_running(&host, &[NODE_PROCESS]), Some(true));
-        assert_eq!(
-            is_running(&host, &[&NODE_PROCESS.replace("/d/5/", "/d/6"), SOCKETS_READABLE]),
-            Some(false)
-        );
+        assert_eq!(is_running(&host(), &[NODE_PROCESS]), Some(true));
+        assert_eq!(is_running(&host(), &[&process_with_other_store, SOCKETS_READABLE]), Some(false));
+    }
 
-        // A socket counts only if it has the node's address and port.
+    /// The node is at 10.0.0.5:26257. Sockets are in the hexadecimal form of /proc/net/tcp.
+    #[test]
+    fn a_socket_counts_as_the_node_only_if_it_has_its_address_and_port() {
         let other_address = "L0600000A:6691"; // 10.0.0.6:26257
         let other_port = "L0500000A:1F90"; // 10.0.0.5:8080
-        assert_eq!(is_running(&host, &[SOCKETS_READABLE, NODE_SOCKET]), Some(true));
-        assert_eq!(is_running(&host, &[SOCKETS_READABLE, other_address, other_port]), Some(false));
+        assert_eq!(is_running(&host(), &[SOCKETS_READABLE, NODE_SOCKET]), Some(true));
+        assert_eq!(is_running(&host(), &[SOCKETS_READABLE, other_address, other_port]), Some(false));
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_node_that_runs_is_found() {
+    fn the_script_lists_the_command_line_of_any_node_on_the_machine() {
         use std::process::{Command, Stdio};
 
         let dir = tempfile::tempdir().unwrap();
@@ -285,23 +286,26 @@ kwdb-scale end"
         );
     }
 
+    const NO_SUCH_UNIT: &str = "Okwdb-scale absent x
+kwdb-scale end";
+    const NO_ANSWER_FROM_SYSTEMD: &str = "O";
+
     #[test]
     fn the_pid_of_the_unit_shows_if_the_node_runs() {
         let mut host = host();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
-        let no_such_unit = "Okwdb-scale absent x
-kwdb-scale end";
 
         // No reply here has a listening socket.
         assert_eq!(is_running(&host, &[SOCKETS_READABLE, &unit_with_pid(17)]), Some(true));
         assert_eq!(is_running(&host, &[SOCKETS_READABLE, &unit_with_pid(NO_PID)]), Some(false));
-        assert_eq!(is_running(&host, &[SOCKETS_READABLE, no_such_unit]), Some(false));
-        assert_eq!(is_running(&host, &[SOCKETS_READABLE, "O"]), None, "systemd gave no answer");
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, NO_SUCH_UNIT]), Some(false));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, NO_ANSWER_FROM_SYSTEMD]), None);
     }
 
-    /// The node is at 10.0.0.5:26257, and `NODE_PROCESS` is a process with the path of its store.
+    /// Two containers may use the same path for different stores. The node is at 10.0.0.5:26257.
+    /// `NODE_PROCESS` has the path of its store, and no address.
     #[test]
-    fn containers_with_the_same_store_path_are_distinguished_by_address() {
+    fn in_a_container_a_process_with_the_nodes_store_counts_unless_it_has_another_address() {
         let mut host = host();
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
         assert_eq!(is_running(&host, &[NODE_PROCESS]), Some(true));
@@ -310,7 +314,8 @@ kwdb-scale end";
             |flag: &str| is_running(&host, &[&format!("{NODE_PROCESS}\n{flag}"), SOCKETS_READABLE]);
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.5"), Some(true));
         assert_eq!(runs_with_flag("--listen-addr=0.0.0.0:26257"), Some(true));
-        // This is another container's node. The caller has to try the port.
+
+        // This is another container's node. Ours may still run, as the machine does not list its sockets.
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.6:26257"), None, "inconclusive");
     }
 

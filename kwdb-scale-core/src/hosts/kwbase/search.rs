@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_found_by_a_word_of_each_group_until_it_ends() {
+    fn a_process_is_found_only_if_its_arguments_include_a_word_of_each_group() {
         let unique_flag = format!("--host=look-{}:26257", std::process::id());
         let groups = vec![
             any_of(["decommission", "recommission"]),
@@ -165,14 +165,28 @@ mod tests {
         ];
         assert_eq!(matching_pids(&groups), Vec::<u32>::new());
 
-        let mut child =
-            spawn_with_arguments(&["node", "decommission", "4", "5", "--wait=none", &unique_flag]);
+        let child = spawn_with_arguments(&["node", "decommission", "4", "5", "--wait=none", &unique_flag]);
         // Each of these has a wanted word only as a part of an argument.
         let near_misses = [
             spawn_with_arguments(&["node", "decommission", "55", "--wait=none", &unique_flag]),
             spawn_with_arguments(&["node", "status", "5", "--decommission", &unique_flag]),
             spawn_with_arguments(&["node", "decommission 5", &unique_flag]),
         ];
+        assert_eq!(matching_pids(&groups), [child.id()]);
+
+        for mut process in near_misses.into_iter().chain([child]) {
+            process.kill().unwrap();
+            process.wait().unwrap();
+        }
+        // No shell has run the `$(touch canary)` in the second group.
+        assert!(!std::path::Path::new("canary").exists());
+    }
+
+    #[test]
+    fn a_killed_process_is_no_longer_found() {
+        let unique_flag = format!("--host=killed-{}:26257", std::process::id());
+        let groups = vec![any_of(["decommission"]), any_of([&unique_flag])];
+        let mut child = spawn_with_arguments(&["node", "decommission", "5", &unique_flag]);
         assert_eq!(matching_pids(&groups), [child.id()]);
 
         child.kill().unwrap();
@@ -183,12 +197,6 @@ mod tests {
         assert!(ended, "a killed process must not match, even while it is a zombie");
 
         child.wait().unwrap();
-        for mut other in near_misses {
-            other.kill().unwrap();
-            other.wait().unwrap();
-        }
-        // No shell has expanded the words.
-        assert!(!std::path::Path::new("canary").exists());
     }
 
     fn output(stdout: &str, code: i32) -> CommandOutput {

@@ -20,6 +20,7 @@ pub(super) fn command(host: &KwbaseHost, mode: &StartMode) -> CommandLine {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::path::Path;
     use std::process::Command;
 
     use super::*;
@@ -27,27 +28,32 @@ mod tests {
     use crate::testing::shellcheck;
     use crate::topology::HostName;
 
-    #[test]
-    fn a_missing_file_is_written_and_an_existing_one_is_kept() {
-        let dir = std::env::temp_dir().join(format!("kwdb start-mode {}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+    fn write_succeeds(store: &Path, mode: &StartMode) -> bool {
         let mut host = KwbaseHost::new(HostName::new("n5"), Security::Insecure);
-        host.stores = vec![StoreSpec::new(dir.display().to_string())];
-        let write_succeeds = |mode: &StartMode| {
-            let line = command(&host, mode);
-            Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap().status.success()
-        };
+        host.stores = vec![StoreSpec::new(store.display().to_string())];
+        let line = command(&host, mode);
+        Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap().status.success()
+    }
+
+    #[test]
+    fn the_start_mode_is_written_only_if_its_file_is_missing() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path().join("a store");
+        fs::create_dir(&dir).unwrap();
 
         // The file holds the subcommand of kwbase, which is `start` for this mode.
-        assert!(write_succeeds(&StartMode::MultiReplica));
+        assert!(write_succeeds(&dir, &StartMode::MultiReplica));
         assert_eq!(fs::read_to_string(dir.join(START_MODE)).unwrap(), "start");
 
         // Another mode does not overwrite the file.
-        assert!(write_succeeds(&StartMode::SingleReplica));
+        assert!(write_succeeds(&dir, &StartMode::SingleReplica));
         assert_eq!(fs::read_to_string(dir.join(START_MODE)).unwrap(), "start");
+    }
 
-        fs::remove_dir_all(&dir).unwrap();
-        assert!(!write_succeeds(&StartMode::MultiReplica), "there is no store");
+    #[test]
+    fn writing_the_start_mode_fails_if_the_store_is_missing() {
+        let scratch = tempfile::tempdir().unwrap();
+        assert!(!write_succeeds(&scratch.path().join("no store"), &StartMode::MultiReplica));
     }
 
     #[test]

@@ -281,6 +281,9 @@ pub(crate) fn check_start_line(
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::process::{Child, Command, Stdio};
+
     use super::*;
     use crate::hosts::command::StoreSpec;
     use crate::hosts::probe::launch::Launch;
@@ -307,7 +310,7 @@ mod tests {
         check_start_line(host, &StartMode::MultiReplica, line.as_ref(), &Setup::default())
     }
 
-    fn wait_until_locked(file: &std::path::Path) {
+    fn wait_until_locked(file: &Path) {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
         let is_locked = || std::fs::File::open(file).unwrap().try_lock().is_err();
         while !is_locked() {
@@ -315,39 +318,44 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_process_is_found_by_the_lock_of_its_store() {
-        use std::process::{Child, Command, Stdio};
+    const NO_NODE: &str = "0";
 
+    /// Runs the script that finds the pid of the node with this store.
+    fn find_node_pid(store: &Path) -> String {
+        let mut host = KwbaseHost::new("n4", Security::Insecure);
+        host.owner = Owner::Pid;
+        host.stores = vec![StoreSpec::new(format!("{}/", store.display()))];
+
+        let argv = script_argv(&[COMMON, "pid"], owner_arguments(&host));
+        let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    fn spawn_flock_in(dir: &Path, arguments: &[&str]) -> Child {
+        Command::new("flock")
+            .current_dir(dir)
+            .args(arguments)
+            .arg("cat")
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap()
+    }
+
+    /// Ends a process that exits when its standard input is closed.
+    fn end(mut child: Child) {
+        drop(child.stdin.take());
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_process_is_the_node_only_if_it_locks_the_store_and_has_start_as_its_first_argument() {
         let dir = tempfile::tempdir().unwrap();
         let store = dir.path().canonicalize().unwrap().join("a b");
         std::fs::create_dir(&store).unwrap();
         std::fs::write(store.join("LOCK"), "").unwrap();
 
-        // `flock start` will play the node. It locks the store through this link, and has `start` as its
-        // first argument, as a node must.
+        // With this link, the command `flock start` locks the store, and so looks like a node.
         std::fs::hard_link(store.join("LOCK"), store.join("start")).unwrap();
-
-        let mut host = KwbaseHost::new("n4", Security::Insecure);
-        host.owner = Owner::Pid;
-        host.stores = vec![StoreSpec::new(format!("{}/", store.display()))];
-
-        let no_node = "0";
-        let find_pid = || {
-            let argv = script_argv(&[COMMON, "pid"], owner_arguments(&host));
-            let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
-            String::from_utf8(output.stdout).unwrap().trim().to_owned()
-        };
-        let spawn_lock_holder = |words: &[&str]| -> Child {
-            let mut command = Command::new("flock");
-            command.current_dir(&store).args(words).arg("cat").stdin(Stdio::piped()).spawn().unwrap()
-        };
-
-        // These test processes exit when their standard input is closed.
-        let end = |mut child: Child| {
-            drop(child.stdin.take());
-            child.wait().unwrap();
-        };
 
         // This process names the store on its command line, but does not hold the lock.
         let named = Command::new("sh")
@@ -355,18 +363,18 @@ mod tests {
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        assert_eq!(find_pid(), no_node);
+        assert_eq!(find_node_pid(&store), NO_NODE);
         end(named);
 
-        let node = spawn_lock_holder(&["start"]);
+        let node = spawn_flock_in(&store, &["start"]);
         wait_until_locked(&store.join("LOCK"));
-        assert_eq!(find_pid(), node.id().to_string());
+        assert_eq!(find_node_pid(&store), node.id().to_string());
         end(node);
 
         // This process holds the lock too, but `start` is not its first argument.
-        let other_holder = spawn_lock_holder(&["-x", "start"]);
+        let other_holder = spawn_flock_in(&store, &["-x", "start"]);
         wait_until_locked(&store.join("LOCK"));
-        assert_eq!(find_pid(), no_node);
+        assert_eq!(find_node_pid(&store), NO_NODE);
         end(other_holder);
     }
 
@@ -380,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_the_script_has_stopped_was_not_down_before() {
+    fn a_stop_reply_of_a_node_that_was_running_is_parsed() {
         let text = "kwdb-scale stopped
 kwdb-scale end
 ";
