@@ -248,7 +248,15 @@ root
         let found = peers(text).unwrap();
         assert_eq!(found.addresses, ["10.0.0.2", "10.0.0.3"]);
         assert_eq!((found.ssh_port, found.ssh_user.as_deref()), (Some(22), Some("root")));
+    }
+
+    #[test]
+    fn an_empty_node_file_has_no_peers() {
         assert_eq!(peers("\n").unwrap().addresses, Vec::<String>::new());
-        assert!(peers("a\nport\n").is_err(), "the SSH port is no number");
+    }
+
+    #[test]
+    fn a_node_file_whose_ssh_port_is_no_number_is_rejected() {
+        assert!(peers("a\nport\n").is_err());
     }
 }

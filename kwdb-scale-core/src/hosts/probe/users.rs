@@ -76,7 +76,7 @@ mod tests {
     use crate::start_command::Arguments;
 
     /// A value of `through`: no wrapper such as `unshare` runs the shell.
-    const DIRECTLY: &[&str] = &[];
+    const NO_WRAPPER: &[&str] = &[];
     /// A value of `prefix`: the directories are on this machine, not in a container.
     const NO_PREFIX: &[String] = &[];
 
@@ -102,8 +102,12 @@ mod tests {
     }
 
     /// Returns the processes that use the directories.
-    fn users_of(through: &[&str], directories: &[&Path]) -> Option<Fact<Vec<DirectoryUser>>> {
+    fn processes_seen_through(through: &[&str], directories: &[&Path]) -> Option<Fact<Vec<DirectoryUser>>> {
         run_users_script(through, &places(NO_PREFIX, directories.iter().map(|d| d.to_str().unwrap())))
+    }
+
+    fn processes_using(directories: &[&Path]) -> Option<Fact<Vec<DirectoryUser>>> {
+        processes_seen_through(NO_WRAPPER, directories)
     }
 
     #[track_caller]
@@ -139,29 +143,29 @@ mod tests {
         }
         std::os::unix::fs::symlink(&store, &link).unwrap();
 
-        let users_through_link = || users_of(DIRECTLY, &[&unused, &link]).unwrap();
-        assert_eq!(users_through_link(), Fact::Known(Vec::new()));
+        let found_through_link = || processes_using(&[&unused, &link]).unwrap();
+        assert_eq!(found_through_link(), Fact::Known(Vec::new()));
 
         // kwbase takes a POSIX lock.
         let lock = open(&store.join("LOCK"));
         fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
-        assert_only_this_process_holds(&users_through_link(), DirectoryHold::Lock);
+        assert_only_this_process_holds(&found_through_link(), DirectoryHold::Lock);
         drop(lock);
 
         // The simulated node takes a BSD lock.
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
-        assert_only_this_process_holds(&users_of(DIRECTLY, &[&store]).unwrap(), DirectoryHold::Lock);
-        assert_only_this_process_holds(&users_through_link(), DirectoryHold::Lock);
+        assert_only_this_process_holds(&processes_using(&[&store]).unwrap(), DirectoryHold::Lock);
+        assert_only_this_process_holds(&found_through_link(), DirectoryHold::Lock);
         assert_lock_is_found_through_a_bind_mount(&store, &unused);
         drop(lock);
 
         // An open file counts without a lock.
         let log = open(&store.join("log"));
-        assert_only_this_process_holds(&users_through_link(), DirectoryHold::File);
+        assert_only_this_process_holds(&found_through_link(), DirectoryHold::File);
         drop(log);
 
-        assert_eq!(users_through_link(), Fact::Known(Vec::new()));
+        assert_eq!(found_through_link(), Fact::Known(Vec::new()));
         // No shell has run the `$(touch canary)` in the store's name.
         assert!(!Path::new("canary").exists());
     }
@@ -170,7 +174,7 @@ mod tests {
     fn assert_lock_is_found_through_a_bind_mount(store: &Path, mount_point: &Path) {
         let bind = format!(r#"mount --bind "$0" {}; "$@""#, quote::quote(mount_point.to_str().unwrap()));
         let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
-        if let Some(found) = users_of(&through, &[mount_point]) {
+        if let Some(found) = processes_seen_through(&through, &[mount_point]) {
             assert_only_this_process_holds(&found, DirectoryHold::Lock);
         }
     }
@@ -203,16 +207,16 @@ mod tests {
 
         let parent_of_both = &dir;
         for used in [&store, &series, &in_store, &in_series, parent_of_both] {
-            let found = users_of(DIRECTLY, &[used]).unwrap();
+            let found = processes_using(&[used]).unwrap();
             let [user] = &found.known().unwrap()[..] else { panic!("{used:?}: {found:?}") };
             assert_eq!((user.hold, user.pid), (DirectoryHold::Data, node.id()), "{used:?}");
         }
-        assert_eq!(users_of(DIRECTLY, &[&other]).unwrap(), Fact::Known(Vec::new()));
+        assert_eq!(processes_using(&[&other]).unwrap(), Fact::Known(Vec::new()));
 
         // Closing its input ends the node.
         drop(node.stdin.take());
         node.wait().unwrap();
-        assert_eq!(users_of(DIRECTLY, &[&store, &series]).unwrap(), Fact::Known(Vec::new()));
+        assert_eq!(processes_using(&[&store, &series]).unwrap(), Fact::Known(Vec::new()));
     }
 
     #[test]
@@ -222,18 +226,18 @@ mod tests {
         fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
         assert_eq!(
-            users_of(&nobody, &[scratch.path()]).unwrap(),
+            processes_seen_through(&nobody, &[scratch.path()]).unwrap(),
             Fact::Known(Vec::new()),
             "an empty directory is unused"
         );
 
         // This test runs as root, whose open files `nobody` cannot see.
         let _rows = open(&scratch.path().join("rows"));
-        let found = users_of(&nobody, &[scratch.path()]).unwrap();
+        let found = processes_seen_through(&nobody, &[scratch.path()]).unwrap();
         assert!(found.why_unknown().unwrap().contains("sudo = true"), "{found:?}");
 
         // Root itself sees the open file.
-        assert_only_this_process_holds(&users_of(DIRECTLY, &[scratch.path()]).unwrap(), DirectoryHold::File);
+        assert_only_this_process_holds(&processes_using(&[scratch.path()]).unwrap(), DirectoryHold::File);
     }
 
     #[test]
@@ -253,7 +257,7 @@ mod tests {
             let mut node = Command::new("sh");
             node.arg0("kwbase").args(&words[1..]).current_dir(&dir).stdin(Stdio::piped());
             let mut node = node.spawn().unwrap();
-            let found = users_of(DIRECTLY, &[&dir.join("d")]).unwrap();
+            let found = processes_using(&[&dir.join("d")]).unwrap();
             drop(node.stdin.take());
             node.wait().unwrap();
 
@@ -309,17 +313,25 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn users_are_unknown_if_locks_may_be_invisible() {
+    fn an_empty_store_is_known_to_be_unused_even_from_another_pid_namespace() {
         let scratch = tempfile::tempdir().unwrap();
         let store = scratch.path().join("store");
         fs::create_dir(&store).unwrap();
         let in_pid_namespace = ["unshare", "-rmpf", "--mount-proc"];
 
-        // An empty directory is known to be unused, even from another pid namespace. `None` means that this
-        // machine cannot create one.
-        if let Some(found) = users_of(&in_pid_namespace, &[&store]) {
+        // `None` means that this machine cannot create the namespace.
+        if let Some(found) = processes_seen_through(&in_pid_namespace, &[&store]) {
             assert_eq!(found, Fact::Known(Vec::new()));
         }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn use_of_a_locked_store_is_unknown_from_another_pid_namespace() {
+        let scratch = tempfile::tempdir().unwrap();
+        let store = scratch.path().join("store");
+        fs::create_dir(&store).unwrap();
+        let in_pid_namespace = ["unshare", "-rmpf", "--mount-proc"];
 
         // The holder of this lock cannot be seen from that namespace.
         let lock = open(&store.join("LOCK"));
@@ -327,7 +339,7 @@ mod tests {
 
         // On overlayfs the script assumes that no outside process exists, so skip this case there.
         let on_overlayfs = is_on_overlayfs(&store);
-        if let Some(found) = users_of(&in_pid_namespace, &[&store])
+        if let Some(found) = processes_seen_through(&in_pid_namespace, &[&store])
             && !on_overlayfs
         {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
@@ -336,17 +348,17 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn users_are_unknown_if_the_container_cannot_be_entered() {
-        let failing_exec_prefix = ["sh", "-c", "exit 1"].map(String::from);
-        let directory_in_container = places(&failing_exec_prefix, ["/d"]);
+    fn use_of_a_directory_is_unknown_if_its_container_cannot_be_entered() {
+        let failing_docker_exec = ["sh", "-c", "exit 1"].map(String::from);
+        let directory_in_container = places(&failing_docker_exec, ["/d"]);
 
-        let found = run_users_script(DIRECTLY, &directory_in_container).unwrap();
+        let found = run_users_script(NO_WRAPPER, &directory_in_container).unwrap();
 
         assert!(found.why_unknown().unwrap().contains("cannot be looked at"));
     }
 
     #[test]
-    fn users_are_unknown_if_the_reply_is_malformed() {
+    fn use_of_a_directory_is_unknown_if_the_reply_is_malformed() {
         // A valid line has the kind of use, the pid, the user and the program, as in `node 17 root kwbase`.
         for malformed in ["", "node", "node x root kwbase", "no such thing"] {
             assert!(read([malformed]).known().is_none(), "{malformed}");

@@ -5,32 +5,38 @@ use proptest::prelude::*;
 use super::*;
 use crate::testing::property;
 
+/// Parses the sample reply with further facts, each a key and its value.
+fn sample_machine_with(question: &Question, facts: &[&str]) -> Machine {
+    let items: String = facts.iter().map(|fact| format!("K{fact}|")).collect();
+    let reply = SAMPLE_REPLY.replace("Kproc-looked", &format!("{items}Kproc-looked"));
+    parse_reply(question, &reply.replace('|', "\0")).machine
+}
+
+fn sample_machine() -> Machine {
+    sample_machine_with(&question(), &[])
+}
+
 #[test]
 fn a_process_is_reported_with_its_unit_or_container() {
     let id = "0123456789abcdef".repeat(4);
     let node = |pid: u32, store: &str| node_cmdline(pid, &[&format!("--store={store}")]) + "\n";
-    // Process 7 belongs to a unit, 8 to a container, and 9 to neither. `|` stands for the NUL after an item.
     // The probe also reads /dev/null, so that file names are printed even if there is only one node.
     let nodes = [node(7, "/a"), node(8, "/b"), node(9, "/c"), "==> /dev/null <==".to_owned()].join("\n");
-    let text = format!("Knodes {nodes}|Kproc-looked yes|Kof-unit 7 kw.service|Kin-container 8 {id}|");
 
-    let reply = SAMPLE_REPLY.replace("Kproc-looked yes|", &text).replace('|', "\0");
-    let machine = parse_reply(&question(), &reply).machine;
+    let machine = sample_machine_with(
+        &question(),
+        &[&format!("nodes {nodes}"), "of-unit 7 kw.service", &format!("in-container 8 {id}")],
+    );
 
-    let reported = machine.processes.known().unwrap();
-    let processes: Vec<_> = reported
-        .iter()
-        .map(|p| (p.pid, p.stores.concat(), p.unit.as_deref(), p.container.as_deref()))
-        .collect();
-    let store = |path: &str| path.to_owned();
-    let no_unit = None;
-    let no_container = None;
-    let expected = [
-        (7, store("/a"), Some("kw.service"), no_container),
-        (8, store("/b"), no_unit, Some(id.as_str())),
-        (9, store("/c"), no_unit, no_container),
-    ];
-    assert_eq!(processes, expected);
+    let [of_unit, in_container, plain] = &machine.processes.known().unwrap()[..] else {
+        panic!("{machine:?}")
+    };
+    for (process, pid, store) in [(of_unit, 7, "/a"), (in_container, 8, "/b"), (plain, 9, "/c")] {
+        assert_eq!((process.pid, &*process.stores.concat()), (pid, store));
+    }
+    assert_eq!((of_unit.unit.as_deref(), of_unit.container.as_deref()), (Some("kw.service"), None));
+    assert_eq!((in_container.unit.as_deref(), in_container.container.as_deref()), (None, Some(&*id)));
+    assert_eq!((plain.unit.as_deref(), plain.container.as_deref()), (None, None));
 }
 
 /// The reply of a host that KWDB's installer has set up, with `|` for NUL.
@@ -83,29 +89,49 @@ fn space_that_is_neither_used_nor_available_is_reserved() {
     assert_eq!(setup.reserved_bytes.get("/data x"), Some(&((size - used - available) * 1024)));
 }
 
-/// The expected values are those of `SAMPLE_REPLY`, in which `|` stands for the NUL after an item.
+/// The sample is from Debian 12, with a multi-replica installation that has two peers.
 #[test]
-fn a_complete_reply_is_parsed() {
-    let machine = parse_reply(&question(), &SAMPLE_REPLY.replace('|', "\0")).machine;
+fn the_system_and_the_installers_records_are_parsed() {
+    let machine = sample_machine();
 
     assert_eq!(machine.system.known().unwrap().to_string(), "debian 12 x86_64 kernel 6.1");
     assert_eq!(machine.installed.known().unwrap().as_ref().unwrap().start_mode, StartMode::MultiReplica);
     assert_eq!(machine.peers.known().unwrap().as_ref().unwrap().addresses.len(), 2, "10.0.0.1 and 10.0.0.2");
-    // In the sample, systemctl was denied.
-    assert!(machine.unit.why_unknown().is_some());
+}
 
-    // The sample's `L` items have these sockets in hexadecimal.
+#[test]
+fn the_unit_is_unknown_if_systemctl_was_denied() {
+    assert!(SAMPLE_REPLY.contains("unit-state denied"));
+    assert!(sample_machine().unit.why_unknown().is_some());
+}
+
+/// The sample has an IPv4-mapped, an IPv4 and an IPv6 socket, in the form of /proc/net/tcp: `0100007F:6691`.
+#[test]
+fn listening_sockets_are_decoded_from_hexadecimal() {
+    let machine = sample_machine();
+
     let ports: Vec<String> =
         machine.ports.known().unwrap().iter().map(|l| format!("{} {}", l.ip, l.port)).collect();
     assert_eq!(ports, ["10.0.0.4 27257", "127.0.0.1 26257", "::1 8080"]);
+}
+
+/// The sample's line is `/dev/a b 1000 10 500 2% /data x`.
+#[test]
+fn a_line_of_df_is_parsed_even_if_its_paths_have_spaces() {
+    let machine = sample_machine();
 
     let space = machine.file_systems[0].space.known().unwrap();
     assert_eq!((space.source.as_str(), space.mount.as_str()), ("/dev/a b", "/data x"));
     // `df` has reported 1000 KiB, of which 500 are available.
     assert_eq!((space.size, space.free), (1000 * 1024, 500 * 1024));
+}
+
+/// The sample has `1024 unlimited` for open files, and `65536 x` for locked memory.
+#[test]
+fn a_limit_is_known_only_if_both_of_its_values_are_valid() {
+    let machine = sample_machine();
 
     assert_eq!(machine.limits.open_files, Fact::Known(Limit { soft: Some(1024), hard: None }));
-    // The sample's hard limit for locked memory is malformed.
     assert!(machine.limits.locked_memory.known().is_none());
 }
 
@@ -118,6 +144,8 @@ fn clock_offset(round_trip: std::ops::Range<i64>, [first, last]: [&str; 2]) -> F
     read(&question(), &reply, NO_STDERR, Some(trip)).machine.clock
 }
 
+/// The operator sends the probe at second 90, and has its reply at second 92. The host reads its own clock at
+/// the start and at the end of the probe.
 #[test]
 fn the_round_trip_bounds_the_offset_of_a_hosts_clock() {
     let round_trip = 90..92;
@@ -126,9 +154,11 @@ fn the_round_trip_bounds_the_offset_of_a_hosts_clock() {
     let clock = *clock_offset(round_trip, host_readings).known().unwrap();
 
     // The host is at least 100.75 - 92 = 8.75 s ahead, and at most 100.25 - 90 = 10.25 s.
+    // The offset is the middle of these bounds.
     assert_eq!(clock.offset, SignedDuration::from_millis(9_500));
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(750));
-    assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::from_millis(8_750));
+    let smallest_possible_offset = clock.surely_from(ClockOffset::OPERATOR);
+    assert_eq!(smallest_possible_offset, SignedDuration::from_millis(8_750));
 }
 
 #[test]
@@ -151,33 +181,42 @@ fn the_clock_offset_is_unknown_if_the_readings_are_further_apart_than_the_round_
     assert!(clock_offset(round_trip, host_readings).known().is_none());
 }
 
+const IPV6_LOOPBACK: &str = "address6 00000000000000000000000000000001";
+const LISTEN_ADDRESSES: [&str; 6] =
+    ["10.0.0.7:26257", "10.0.0.8:8080", "127.0.0.5:1", "[::1]:1", "[::ffff:10.0.0.8]:1", "[::2]"];
+
+fn listening_at(addresses: &[&str]) -> Question {
+    Question { binds: addresses.iter().copied().map(Address::new).collect(), ..question() }
+}
+
 #[test]
 fn listen_addresses_that_the_machine_lacks_are_found() {
-    // The machine has 127.0.0.0/8, 10.0.0.8 and ::1. The other items are malformed, and are ignored. `binds`
-    // are the addresses at which the node is to listen.
-    let ipv4 = ["127.0.0.0/8", "10.0.0.8/32", "x", "10.0.0.9/33"].map(|n| format!("Kaddress {n}|")).concat();
-    let ipv6 = "Kaddress6 00000000000000000000000000000001|Kaddress6 1|";
-    let mut question = question();
-    let binds = ["10.0.0.7:26257", "10.0.0.8:8080", "127.0.0.5:1", "[::1]:1", "[::ffff:10.0.0.8]:1", "[::2]"];
-    question.binds = binds.map(Address::new).to_vec();
-    // Inserts the machine's addresses into the sample, before its sockets. `|` stands for NUL.
-    let read = |items: &str| {
-        let answer = SAMPLE_REPLY.replace("T|L", &format!("{items}T|L")).replace('|', "\0");
-        parse_reply(&question, &answer).machine
-    };
+    let valid = ["address 127.0.0.0/8", "address 10.0.0.8/32", IPV6_LOOPBACK];
+    let malformed = ["address x", "address 10.0.0.9/33", "address6 1"];
 
-    let machine = read(&format!("{ipv4}{ipv6}"));
+    let machine = sample_machine_with(&listening_at(&LISTEN_ADDRESSES), &[valid, malformed].concat());
+
     let addresses: Vec<String> = machine.addresses.known().unwrap().iter().map(ToString::to_string).collect();
     assert_eq!(addresses, ["10.0.0.8", "127.0.0.0/8", "::1"]);
+    // The other listen addresses are 10.0.0.8, also in its IPv6 form, 127.0.0.5 and ::1.
     assert_eq!(machine.cannot_bind(), [&Address::new("10.0.0.7:26257"), &Address::new("[::2]")]);
+}
 
-    // IPv4 addresses come from /proc/net/fib_trie. Without any, the addresses are unknown.
-    let machine = read(ipv6);
+/// IPv4 addresses come from /proc/net/fib_trie.
+#[test]
+fn no_listen_address_is_rejected_if_the_ipv4_addresses_are_unknown() {
+    let machine = sample_machine_with(&listening_at(&LISTEN_ADDRESSES), &[IPV6_LOOPBACK, "address6 1"]);
+
     assert!(machine.cannot_bind().is_empty());
     assert!(machine.unknowns().contains(&"addresses: the host has no /proc/net/fib_trie".to_owned()));
+}
 
-    // With `ip_nonlocal_bind`, every address can be bound.
-    assert!(read("Kaddress 0.0.0.0/0|Kaddress ::/0|").cannot_bind().is_empty());
+/// The probe reports these networks if `ip_nonlocal_bind` is set.
+#[test]
+fn no_listen_address_is_rejected_if_the_machine_can_bind_any() {
+    let machine =
+        sample_machine_with(&listening_at(&LISTEN_ADDRESSES), &["address 0.0.0.0/0", "address ::/0"]);
+    assert!(machine.cannot_bind().is_empty());
 }
 
 #[test]
@@ -212,7 +251,7 @@ proptest! {
     #![proptest_config(property::config(256))]
 
     #[test]
-    fn parsing_arbitrary_replies_never_panics(
+    fn any_reply_gives_a_well_formed_report(
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
         items in mangled(),
         secure in any::<bool>(),
@@ -231,6 +270,7 @@ proptest! {
             prop_assert_eq!(found.stores.len(), 1);
             let directories: Vec<&str> = found.machine.file_systems.iter().map(|f| &*f.directory).collect();
             prop_assert!(matches!(directories[..], ["/data"] | ["/data", "/data/tsdb"]));
+            // Listing the unknown facts must not panic.
             let _ = found.machine.unknowns();
             // A reply without a final NUL was cut off.
             if !text.ends_with('\0') {
@@ -261,25 +301,29 @@ fn mutated_replies_cause_no_panic() {
     });
 }
 
+fn start_line_of_unit_working_in(dir: &str, command: &str) -> StartLine {
+    let unit = format!(
+        "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=inactive|Kunit WorkingDirectory={dir}|\
+         Kunit MainPID=0|Kunit ExecStart={{ argv[]={command} ; pid=0 }}"
+    );
+    // These items replace the unit of the sample. `|` stands for the NUL after an item.
+    let reply = SAMPLE_REPLY.replace("Kunit-state denied", &unit).replace('|', "\0");
+
+    let unit = parse_reply(&question(), &reply).machine.unit;
+    let Fact::Known(Some(unit)) = unit else { panic!("{unit:?}") };
+    unit.starts.unwrap()
+}
+
 #[test]
 fn paths_of_a_unit_are_resolved_against_its_working_directory() {
-    // The unit works in /srv/db. Without `--store`, kwbase uses `kwbase-data`.
+    // Without `--store`, kwbase uses `kwbase-data`.
     for (command, stores, certs) in [
         ("/k/kwbase start --certs-dir=certs", "/srv/db/kwbase-data", "/srv/db/certs"),
         ("/k/kwbase start -s ../data --certs-dir=/certs", "/srv/data", "/certs"),
         // A shell may change the directory, so nothing is resolved.
         ("/bin/sh -c cd /other && /k/kwbase start --certs-dir=certs", "", "certs"),
     ] {
-        let unit = format!(
-            "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=inactive|Kunit WorkingDirectory=/srv/db|\
-             Kunit MainPID=0|Kunit ExecStart={{ argv[]={command} ; pid=0 }}"
-        );
-        // These items replace the unit of the sample. `|` stands for the NUL after an item.
-        let reply = SAMPLE_REPLY.replace("Kunit-state denied", &unit).replace('|', "\0");
-
-        let unit = parse_reply(&question(), &reply).machine.unit;
-        let Fact::Known(Some(unit)) = unit else { panic!("{unit:?}") };
-        let line = unit.starts.unwrap();
+        let line = start_line_of_unit_working_in("/srv/db", command);
         assert_eq!((&*line.stores.concat(), line.certs_dir.as_deref()), (stores, Some(certs)));
     }
 }

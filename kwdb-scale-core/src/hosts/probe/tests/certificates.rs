@@ -22,10 +22,9 @@ fn write_sample_files(scratch: &Scratch) {
 }
 
 #[test]
-fn certificates_are_read_and_keys_are_not() {
+fn a_key_is_listed_without_revealing_its_content() {
     let scratch = Scratch::new("certs");
-    // These are valid certificates of the CA, the node and root, broken.crt, an empty certificate, and a
-    // node.key with mode 640 that holds `SECRET`.
+    // Among these files is a node.key with mode 640 that holds `SECRET`.
     write_sample_files(&scratch);
     let question = secure_question(&scratch);
 
@@ -33,20 +32,52 @@ fn certificates_are_read_and_keys_are_not() {
         let (stdout, _) = probe_output(&shell, &question, scratch.home());
         assert!(!stdout.contains(SECRET), "{shell:?}");
 
-        let found = probe(&shell, &question, scratch.home());
-        assert_eq!(found.can_authenticate, Fact::Known(false), "client.root.key is missing");
-        let dir = found.machine.certificates.known().unwrap().clone().unwrap();
-        assert_eq!(dir.files.len(), 6, "{shell:?}: three good certificates, two bad ones, a key: {dir:?}");
+        let dir = probe_certificates(&shell, &scratch);
         let key = dir.file("node.key").unwrap();
         assert_eq!((key.mode, key.size), (0o640, SECRET.len() as u64));
         assert_eq!(key.certificate, None);
+    }
+}
 
+#[test]
+fn every_certificate_is_listed_but_only_valid_ones_are_known() {
+    let scratch = Scratch::new("certs-parsed");
+    // Among these files are a ca.crt, a node.crt that it has issued, and broken.crt.
+    write_sample_files(&scratch);
+
+    for shell in shells() {
+        let dir = probe_certificates(&shell, &scratch);
+
+        assert_eq!(dir.files.len(), 6, "{shell:?}: three good certificates, two bad ones, a key: {dir:?}");
         let ca = dir.certificate("ca.crt");
         let node = dir.certificate("node.crt");
         assert!(node.known().unwrap().names_as_issuer(ca.known().unwrap()));
         assert!(dir.certificate("broken.crt").known().is_none());
         assert!(dir.certificate("other.crt").why_unknown().unwrap().contains("there is no"));
+    }
+}
+
+#[test]
+fn write_access_to_the_certificate_directory_is_tested() {
+    let scratch = Scratch::new("certs-writable");
+    write_sample_files(&scratch);
+
+    for shell in shells() {
+        let found = probe(&shell, &secure_question(&scratch), scratch.home());
+        let dir = found.machine.certificates.known().unwrap().clone().unwrap();
         assert!(found.machine.writable.iter().any(|w| w.directory == dir.path));
+    }
+}
+
+#[test]
+fn a_host_cannot_authenticate_without_the_key_of_root() {
+    let scratch = Scratch::new("no-root-key");
+    // These files include client.root.crt, but not client.root.key.
+    write_sample_files(&scratch);
+
+    for shell in shells() {
+        let found = probe(&shell, &secure_question(&scratch), scratch.home());
+        assert_eq!(found.can_authenticate, Fact::Known(false), "{shell:?}");
     }
 }
 
@@ -60,16 +91,24 @@ fn a_host_can_authenticate_only_with_a_valid_certificate_for_root() {
     let found = probe(&["sh"], &question, scratch.home());
     assert_eq!(found.can_authenticate, Fact::Known(true), "{:?}", found.machine.certificates);
 
-    let has_openssl = create_key_pair(&scratch, "certs/client.root", "alice");
-    if has_openssl {
-        let found = probe(&["sh"], &question, scratch.home());
-        assert_eq!(found.can_authenticate, Fact::Known(false), "the certificate of another user");
-        let damage = found.machine.certificates.known().unwrap().clone().unwrap().damage(&["client.root"]);
-        assert!(damage.iter().any(|line| line.contains("is for 'alice', not for 'root'")), "{damage:?}");
-    }
-
     scratch.file("certs/client.root.crt", "garbage", 0o644);
     assert_eq!(probe(&["sh"], &question, scratch.home()).can_authenticate, Fact::Known(false));
+}
+
+#[test]
+fn a_host_cannot_authenticate_with_the_certificate_of_another_user() {
+    let scratch = Scratch::new("other-user");
+    write_sample_files(&scratch);
+    let has_openssl = create_key_pair(&scratch, "certs/client.root", "alice");
+    if !has_openssl {
+        return;
+    }
+
+    let found = probe(&["sh"], &secure_question(&scratch), scratch.home());
+
+    assert_eq!(found.can_authenticate, Fact::Known(false));
+    let damage = found.machine.certificates.known().unwrap().clone().unwrap().damage(&["client.root"]);
+    assert!(damage.iter().any(|line| line.contains("is for 'alice', not for 'root'")), "{damage:?}");
 }
 
 #[test]
@@ -157,8 +196,17 @@ fn only_the_key_of_the_ca_is_reported_with_a_digest() {
         let dir = probe_certificates(&shell, &scratch);
         assert_eq!(dir.file("ca.key").unwrap().sha256, Some(Fact::Known(sum.clone())), "{shell:?}");
         assert_eq!(dir.file("node.key").unwrap().sha256, None, "{shell:?}");
+    }
+}
 
-        // Asking for the CA's key by its path gives the same facts.
+#[test]
+fn the_ca_key_has_the_same_facts_by_its_path_as_in_its_directory() {
+    let Some(scratch) = scratch_with_key_pairs("by-path") else { return };
+
+    for shell in shells() {
+        let dir = probe_certificates(&shell, &scratch);
+        let sum = dir.file("ca.key").unwrap().sha256.as_ref().unwrap().known().unwrap();
+
         let key = probe_ca_key(&shell, &scratch, "certs/ca.key");
         assert_eq!(key.sha256, Fact::Known(Some(sum.clone())), "{shell:?}");
         assert_eq!(key.mode, Some(dir.file("ca.key").unwrap().mode), "{shell:?}");
@@ -215,40 +263,53 @@ fn a_file_in_place_of_the_certificate_directory_is_reported_as_damage() {
     assert!(dir.damage(&[])[0].contains("it is not a directory"), "{dir:?}");
 }
 
-/// The probe recognises by their names the files that the scripts of `certs` leave when they are killed.
+/// The tag of a run, which is part of the names of its files.
+const TAG: &str = "20260102T030405Z-0a1b2c3d-1";
+
+/// Returns the path and the mode of each leftover. Paths are relative to `scratch`, whose `temp` is `TMPDIR`.
+fn probe_leftovers(shell: &[&str], scratch: &Scratch, certs_dir: &str) -> Vec<(String, u32)> {
+    let question = Question { certs_dir: Some(scratch.path(certs_dir)), ..secure_question(scratch) };
+    let temp = format!("TMPDIR={}", scratch.dir("temp"));
+    let wrapped: Vec<&str> = ["env", &temp].into_iter().chain(shell.iter().copied()).collect();
+    let machine = probe(&wrapped, &question, scratch.home()).machine;
+
+    let root = scratch.0.to_str().unwrap();
+    let relative = |path: &str| path[root.len() + "/".len()..].to_owned();
+    let in_scratch = machine.leftovers.known().unwrap().iter().filter(|l| l.path.starts_with(root));
+    in_scratch.map(|l| (relative(&l.path), l.mode)).collect()
+}
+
 #[test]
-fn temporary_files_of_certificates_are_leftovers() {
-    let scratch = Scratch::new("cut-off");
-    let mut question = scratch.question_with_stores(&["store"]);
-    question.certs_dir = Some(scratch.dir("etc/certs"));
-    let tag = "20260102T030405Z-0a1b2c3d-1";
+fn backups_and_unrelated_files_are_not_leftovers() {
+    let scratch = Scratch::new("no-leftovers");
+    scratch.dir("etc/certs");
 
-    // Returns the relative path and the mode of each leftover in the scratch directory.
-    let leftovers = |question: &Question, shell: &[&str]| {
-        let temp = format!("TMPDIR={}", scratch.dir("temp"));
-        let wrapped: Vec<&str> = ["env", &temp].into_iter().chain(shell.iter().copied()).collect();
-        let machine = probe(&wrapped, question, scratch.home()).machine;
-        let root = scratch.0.to_str().unwrap();
-        let relative = |path: &str| path[root.len() + "/".len()..].to_owned();
-        let in_scratch = machine.leftovers.known().unwrap().iter().filter(|l| l.path.starts_with(root));
-        in_scratch.map(|l| (relative(&l.path), l.mode)).collect::<Vec<_>>()
-    };
-
-    // A backup that is kept on purpose, and unrelated files, are not leftovers.
-    scratch.file(&format!("etc/certs.old-{tag}/node.key"), "x", 0o600);
+    scratch.file(&format!("etc/certs.old-{TAG}/node.key"), "x", 0o600);
     scratch.file("temp/kwdb-scale-notes.txt", "x", 0o644);
     scratch.dir("temp/kwdb-scale-shells-1");
-    assert_eq!(leftovers(&question, &["sh"]), []);
 
-    // The files of an installation that was interrupted.
-    let new = format!("etc/certs.new-{tag}");
+    for shell in shells() {
+        assert_eq!(probe_leftovers(&shell, &scratch, "etc/certs"), [], "{shell:?}");
+    }
+
+    symlink(scratch.path("etc/certs"), scratch.path("link")).unwrap();
+    assert_eq!(probe_leftovers(&["sh"], &scratch, "link"), [], "through a link to the directory");
+}
+
+/// An installation issues certificates in `TMPDIR`, and stages them in `certs.new-TAG`. A backup that is
+/// being removed is in `certs.gone-TAG`.
+#[test]
+fn the_files_of_an_interrupted_installation_are_leftovers() {
+    let scratch = Scratch::new("cut-off");
+    scratch.dir("etc/certs");
+    let new = format!("etc/certs.new-{TAG}");
     scratch.file(&format!("{new}/ca.key"), "x", 0o644);
     scratch.file(&format!("{new}/node.crt"), "x", 0o644);
     scratch.file(&format!("{new}/old/node.key"), "x", 0o600);
-    scratch.dir(&format!("etc/certs.gone-{tag}"));
-    let issued = format!("temp/kwdb-scale-{tag}.aB3dE6");
+    scratch.dir(&format!("etc/certs.gone-{TAG}"));
+    let issued = format!("temp/kwdb-scale-{TAG}.aB3dE6");
     scratch.file(&format!("{issued}/kaiwudb_certs.tar.gz"), "x", 0o600);
-    for dir in [&new, &issued, &format!("etc/certs.gone-{tag}")] {
+    for dir in [&new, &issued, &format!("etc/certs.gone-{TAG}")] {
         fs::set_permissions(scratch.path(dir), Permissions::from_mode(0o700)).unwrap();
     }
 
@@ -257,37 +318,52 @@ fn temporary_files_of_certificates_are_leftovers() {
         (new.clone(), 0o700),
         (format!("{new}/ca.key"), 0o644),
         (format!("{new}/old/node.key"), 0o600),
-        (format!("etc/certs.gone-{tag}"), 0o700),
+        (format!("etc/certs.gone-{TAG}"), 0o700),
         (issued.clone(), 0o700),
         (format!("{issued}/kaiwudb_certs.tar.gz"), 0o600),
     ];
     for shell in shells() {
-        assert_eq!(leftovers(&question, &shell), expected, "{shell:?}");
+        assert_eq!(probe_leftovers(&shell, &scratch, "etc/certs"), expected, "{shell:?}");
     }
 
     // If the certificate directory is a link, leftovers are beside its target.
     std::os::unix::fs::symlink(scratch.path("etc/certs"), scratch.path("link")).unwrap();
-    question.certs_dir = Some(scratch.path("link"));
-    assert_eq!(leftovers(&question, &["sh"]), expected);
+    assert_eq!(probe_leftovers(&["sh"], &scratch, "link"), expected);
 }
+
+/// Returns the reply of the probe's outer part on this machine.
+fn outer_reply(name: &str) -> (Question, String) {
+    let scratch = Scratch::new(name);
+    let mut question = scratch.question_with_stores(&["store"]);
+    question.certs_dir = Some(scratch.dir("etc/certs"));
+    let (stdout, _) = probe_output(&["sh"], &question, scratch.home());
+    // Cut the reply at `Sabsent`, the first item of the inner part.
+    let outer = stdout.split_once("Sabsent").unwrap().0;
+    (question, outer.to_owned())
+}
+
+const INNER_PART_FAILED: &str = "Z1\0";
 
 /// The probe's outer part runs on the machine, and its inner part where kwbase runs. Both list leftovers.
 #[test]
 fn leftovers_that_the_outer_part_found_are_reported_if_the_inner_part_fails() {
-    let scratch = Scratch::new("inner-failure");
-    let mut question = scratch.question_with_stores(&["store"]);
-    question.certs_dir = Some(scratch.dir("etc/certs"));
-    let (stdout, _) = probe_output(&["sh"], &question, scratch.home());
-    // Cut the reply at `Sabsent`, the first item of the inner part. `Z1` says that this part has failed.
-    let outer = stdout.split_once("Sabsent").unwrap().0;
-    let leftovers_with = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;
+    let (question, outer) = outer_reply("inner-failure");
+    let leftover = "Kleft 644 root /tmp/kaiwudb_certs.tar.gz\0";
 
-    let archive = "Kleft 644 root /tmp/kaiwudb_certs.tar.gz\0";
-    assert!(leftovers_with(archive).known().unwrap().iter().any(|l| l.path == "/tmp/kaiwudb_certs.tar.gz"));
+    let machine = parse_reply(&question, &format!("{outer}{leftover}{INNER_PART_FAILED}")).machine;
 
-    // If the outer part has found none, the result is unknown rather than empty.
+    assert!(machine.leftovers.known().unwrap().iter().any(|l| l.path == "/tmp/kaiwudb_certs.tar.gz"));
+}
+
+#[test]
+fn leftovers_are_unknown_if_the_outer_part_found_none_and_the_inner_part_fails() {
+    let (question, outer) = outer_reply("none-found");
     let this_machine_has_leftovers = outer.contains("Kleft ");
-    if !this_machine_has_leftovers {
-        assert!(leftovers_with("").known().is_none());
+    if this_machine_has_leftovers {
+        return;
     }
+
+    let machine = parse_reply(&question, &format!("{outer}{INNER_PART_FAILED}")).machine;
+
+    assert!(machine.leftovers.known().is_none());
 }

@@ -176,6 +176,22 @@ fn assert_addresses_are_those_of_this_machine(machine: &Machine, shell: &[&str])
     }
 }
 
+fn assert_first_store_is_absent_and_second_empty(found: &Report, shell: &[&str]) {
+    let content: Vec<_> = found.stores.iter().map(|s| s.content.known().unwrap()).collect();
+    assert_eq!(content, [&StoreContent::Absent, &StoreContent::Empty], "{shell:?}");
+}
+
+fn assert_directories_are_writable_with_known_space(machine: &Machine, shell: &[&str]) {
+    for file_system in &machine.file_systems {
+        let space = file_system.space.known().unwrap();
+        assert!(space.size >= space.free && space.mount.starts_with('/'), "{shell:?}: {space:?}");
+    }
+
+    // Write access is tested for the installation's directory, and for each of the two stores.
+    assert_eq!(machine.writable.len(), 3, "{shell:?}");
+    assert!(machine.writable.iter().all(|w| w.writable == Fact::Known(true)), "{shell:?}");
+}
+
 /// The scratch directory has a fake kwbase V3.2.1. The host is insecure, so it needs no certificates.
 #[test]
 fn the_probe_reports_the_basic_facts_of_this_machine() {
@@ -188,22 +204,14 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
         let found = probe(&shell, &question, scratch.home());
 
         assert_eq!(found.build, Fact::Known("V3.2.1".into()), "{shell:?}");
-        let content: Vec<_> = found.stores.iter().map(|s| s.content.known().unwrap()).collect();
-        assert_eq!(content, [&StoreContent::Absent, &StoreContent::Empty], "{shell:?}");
+        assert_first_store_is_absent_and_second_empty(&found, &shell);
         assert_eq!(found.can_authenticate, Fact::Known(true));
 
         let machine = found.machine;
         assert!(!machine.user.known().unwrap().is_empty());
-        assert!(!machine.inside, "no prefix leads into a container");
+        assert!(!machine.inside, "the probe was given no container to enter");
         assert_eq!(machine.certificates, Fact::Known(None));
-        for file_system in &machine.file_systems {
-            let space = file_system.space.known().unwrap();
-            assert!(space.size >= space.free && space.mount.starts_with('/'), "{shell:?}: {space:?}");
-        }
-
-        // Write access is tested for the installation's directory, and for each of the two stores.
-        assert_eq!(machine.writable.len(), 3, "{shell:?}");
-        assert!(machine.writable.iter().all(|w| w.writable == Fact::Known(true)), "{shell:?}");
+        assert_directories_are_writable_with_known_space(&machine, &shell);
 
         if cfg!(target_os = "linux") {
             assert_only_unit_and_container_may_be_unknown(&machine, &shell);
@@ -272,19 +280,22 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
     for shell in shells() {
         let stores = probe(&shell, &question, scratch.home()).stores;
 
+        let [empty, used, missing, file] = &stores[..] else { panic!("{shell:?}: {stores:?}") };
         // `lost+found` does not count as content.
-        assert_eq!(stores[0].content, Fact::Known(StoreContent::Empty), "{shell:?}");
-        let Fact::Known(StoreContent::InUse(names)) = &stores[1].content else { panic!("{:?}", stores[1]) };
+        assert_eq!(empty.content, Fact::Known(StoreContent::Empty), "{shell:?}");
+
+        let Fact::Known(StoreContent::InUse(names)) = &used.content else { panic!("{used:?}") };
         // The names by which a store of KWDB is recognised come first.
         assert_eq!(names[..2], ["kwbase.start_mode", "CURRENT"]);
         for name in [".hidden", "two\\nlines", "-n", "E", "Z0", "$(id)"] {
             assert!(names.iter().any(|n| n == name), "{name} in {names:?}");
         }
-        assert_eq!(stores[2].content, Fact::Known(StoreContent::Absent));
-        assert!(stores[3].content.why_unknown().unwrap().contains("not a directory"));
+
+        assert_eq!(missing.content, Fact::Known(StoreContent::Absent));
+        assert!(file.content.why_unknown().unwrap().contains("not a directory"));
     }
 
-    assert_eq!(scratch.all_paths(), before, "nothing is made in a store in use");
+    assert_eq!(scratch.all_paths(), before, "the probe leaves no file behind");
 }
 
 /// Probes the stores in a new mount namespace. The script `prepare` sets that up from `args`, then runs the
@@ -316,11 +327,23 @@ fn stores_among_mounts(
     Some(parse_reply(question, &String::from_utf8_lossy(&output.stdout)).stores)
 }
 
+/// Mounts a tmpfs at each argument before `--`, and runs the rest.
+const MOUNT_EACH: &str = r#"
+    for at do
+        [ "$at" = -- ] && break
+        shift
+        mount -t tmpfs none "$at"
+    done
+    shift
+    "$@""#;
+
 #[test]
 #[ignore = "needs root"]
 fn mount_points_in_stores_are_found_in_every_shell() {
     let scratch = Scratch::new("mounts");
+    // The kernel escapes the space, the tab and the backslash of this name. The report escapes the last two.
     let odd = "a b\tc\\040d%s";
+    let odd_as_reported = r"a b\tc\\040d%s";
     for dir in ["whole", "used/tsdb/deep", &format!("used/{odd}/x"), "used2/y", "plain"] {
         scratch.dir(dir);
     }
@@ -328,21 +351,11 @@ fn mount_points_in_stores_are_found_in_every_shell() {
     // The kernel lists mount points by their resolved paths.
     std::os::unix::fs::symlink(scratch.path("used"), scratch.path("link")).unwrap();
     let question = scratch.question_with_stores(&["whole", "used", "link", "plain", "no/such"]);
+    let mounts = ["whole", "used/tsdb/deep", &format!("used/{odd}"), "used2/y"].map(|at| scratch.path(at));
+    let args = [&mounts[..], &["--".to_owned()]].concat();
 
     for shell in shells() {
-        // Mounts a tmpfs at each argument before `--`, and runs the rest.
-        let mount = r#"
-            for at do
-                [ "$at" = -- ] && break
-                shift
-                mount -t tmpfs none "$at"
-            done
-            shift
-            "$@""#;
-        let mounts =
-            ["whole", "used/tsdb/deep", &format!("used/{odd}"), "used2/y"].map(|at| scratch.path(at));
-        let args = [&mounts[..], &["--".to_owned()]].concat();
-        let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount, &args) else {
+        let Some(stores) = stores_among_mounts(&shell, &question, &scratch, MOUNT_EACH, &args) else {
             // This machine cannot create a mount namespace.
             return;
         };
@@ -353,9 +366,8 @@ fn mount_points_in_stores_are_found_in_every_shell() {
         assert!(whole.is_mounted());
         assert!(whole.mounted_below().next().is_none());
 
-        // The odd name is reported with its tab and its backslash escaped. `used2` is no store.
-        let mounts_below =
-            |at: &str| vec![format!("{at}/tsdb/deep"), format!("{at}/{}", "a b\\tc\\\\040d%s")];
+        // The mount in `used2` does not count for `used`.
+        let mounts_below = |at: &str| vec![format!("{at}/tsdb/deep"), format!("{at}/{odd_as_reported}")];
         assert_eq!(used.mounts, Fact::Known(mounts_below(&scratch.path("used"))), "{shell:?}");
         assert!(!used.is_mounted());
         assert_eq!(used.mounted_below().count(), 2, "tsdb/deep and the odd name");
@@ -587,8 +599,9 @@ fn the_container_is_unknown_if_docker_denies_access() {
     assert!(machine.container.why_unknown().unwrap().contains("permission denied"));
 }
 
+/// A label of a container can name a systemd unit, which would restart it.
 #[test]
-fn a_configured_container_is_reported_with_the_unit_that_would_restart_it() {
+fn a_container_is_reported_with_the_unit_in_its_label_only_if_that_is_installed() {
     let mut host = ManagedHost::new("labelled");
     host.question.owner = Owner::Container { engine: "docker".to_owned(), name: "kw7".to_owned() };
     // This docker reports kw7 as exited, after a warning that must be ignored, and with the label of a unit.
@@ -734,7 +747,7 @@ fn the_probe_notices_when_proc_hides_the_processes_of_other_users() {
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs root"]
-fn a_reply_with_hidden_processes_is_unknown_unless_it_shows_a_node() {
+fn if_proc_hides_processes_they_are_unknown_unless_a_node_is_visible() {
     // `Kproc-looked` says whether /proc shows all processes, and `Knodes` lists the nodes that it shows. `|`
     // stands for the NUL after an item.
     let processes_in = |items: &str| {
@@ -771,9 +784,15 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
 
     let found = probe(&["sh"], &question, scratch.home());
     assert!(found.machine.inside && found.build.known().is_some());
+}
 
-    // If the prefix fails, the facts about the machine itself are still known.
+#[test]
+fn if_the_container_cannot_be_entered_only_facts_of_the_machine_itself_are_known() {
+    let scratch = Scratch::new("failing-prefix");
+    let mut question = scratch.question_with_stores(&["store"]);
+    // This stands in for a `docker exec` that fails.
     question.prefix = vec!["sh".into(), "-c".into(), "echo 'no such container' >&2; exit 7".into()];
+
     let argv = question.argv();
     let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
@@ -782,8 +801,8 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
 
     let why = found.stores[0].content.why_unknown().unwrap();
     assert_eq!(why, "'sh' ended with exit code 7: no such container");
-    assert!(found.machine.user.known().is_some(), "the outer part reads the user");
-    assert!(found.machine.limits.open_files.known().is_none(), "the inner part reads the limits");
+    assert!(found.machine.user.known().is_some(), "the user is read on the machine");
+    assert!(found.machine.limits.open_files.known().is_none(), "the limits are read in the container");
 }
 
 #[test]
@@ -825,14 +844,9 @@ fn an_unwritable_output_directory_is_a_fault() {
     assert_eq!(fault.as_deref(), Some("cannot create a file in /var/log"));
 }
 
-#[test]
-fn an_extra_script_runs_in_the_probe_without_affecting_it() {
-    let scratch = Scratch::new("also");
-    scratch.file("d/CURRENT", "", 0o644);
-    let plain = scratch.question_with_stores(&["d"]);
-
-    // The script reports its two arguments, and the probe's `may_root`, which is yes or no. It then tries to
-    // disturb the probe: it prints the end mark `E`, overwrites names, reads standard input, and exits.
+/// Returns a script that reports `A$1` and `B$2 $may_root`. It then tries to disturb the probe: it prints the
+/// end mark `E`, overwrites names, reads standard input, and exits.
+fn disruptive_script(arguments: [&str; 2]) -> ExtraScript {
     let script = r#"emit "A$1"
 emit "B$2 $may_root"
 emit E
@@ -841,22 +855,23 @@ name=x
 cat
 exit 3
 "#;
-    let also =
-        ExtraScript { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
-    let question = Question { also: Some(also.clone()), ..plain.clone() };
+    ExtraScript { script: script.to_owned(), arguments: arguments.map(str::to_owned).into() }
+}
+
+#[test]
+fn an_extra_script_cannot_disturb_the_results_of_the_probe() {
+    let scratch = Scratch::new("also");
+    scratch.file("d/CURRENT", "", 0o644);
+    let plain = scratch.question_with_stores(&["d"]);
+
+    let question = Question { also: Some(disruptive_script(["a  b", "$(id)"])), ..plain.clone() };
 
     for shell in shells() {
         let found = probe(&shell, &question, scratch.home());
         let without_script = probe(&shell, &plain, scratch.home());
 
-        let items = found.also.known().unwrap();
-        assert_eq!(items[0], "Aa  b");
-        assert!(items[1].starts_with("B$(id) "), "{items:?}");
-        assert!(items[1].ends_with(" yes") || items[1].ends_with(" no"), "{items:?}");
-        assert_eq!(items[2..], ["E"], "the end mark is an ordinary item here");
         assert_eq!(without_script.also, Fact::Known(vec![]));
 
-        // The probe's own results are unaffected.
         assert_eq!((found.stores, found.build), (without_script.stores, without_script.build), "{shell:?}");
         let with_script = found.machine;
         let without_script = without_script.machine;
@@ -867,46 +882,79 @@ exit 3
         );
         assert_eq!(with_script.unit, without_script.unit, "{shell:?}");
     }
+}
 
-    // The script also runs without the probe.
-    let output = Command::new("sh").args(&also.alone()[1..]).output().unwrap();
+/// The script emits three items: `A$1`, `B$2` with the probe's variable `may_root`, and the end mark `E`.
+#[test]
+fn the_items_of_an_extra_script_are_reported_unchanged() {
+    let scratch = Scratch::new("also-items");
+    let script = disruptive_script(["a  b", "$(id)"]);
+    let question = Question { also: Some(script), ..scratch.question_with_stores(&["d"]) };
+
+    for shell in shells() {
+        let found = probe(&shell, &question, scratch.home());
+
+        let items = found.also.known().unwrap();
+        assert_eq!(items[0], "Aa  b");
+        assert!(items[1].starts_with("B$(id) "), "{items:?}");
+        assert!(items[1].ends_with(" yes") || items[1].ends_with(" no"), "{items:?}");
+        assert_eq!(items[2..], ["E"], "the end mark is an ordinary item here");
+    }
+}
+
+/// The script first emits `A$1` and `B$2`.
+#[test]
+fn an_extra_script_also_runs_without_the_probe() {
+    let script = disruptive_script(["a  b", "$(id)"]);
+    let output = Command::new("sh").args(&script.alone()[1..]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("Aa  b\0B$(id) "), "{output:?}");
 }
 
+/// Returns what the shell function `unmounted` prints for this fstab and store.
+fn report_of_unmounted(scratch: &Scratch, fstab: &str, store: &str) -> String {
+    let fstab = scratch.file("fstab", fstab, 0o644);
+    let [shell, arguments @ ..] = sh(&[MOUNTS, FSTAB, "unmounted \"$@\""]);
+    let output = Command::new(shell).args(arguments).args([&fstab, store]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[test]
-fn finds_mount_points_of_fstab_that_are_not_mounted() {
+fn a_store_on_a_mount_point_of_fstab_that_is_not_mounted_is_reported() {
     let scratch = Scratch::new("fstab");
     let data = fs::canonicalize(scratch.dir("my data")).unwrap().to_str().unwrap().to_owned();
     symlink(&data, scratch.path("link")).unwrap();
-    // Runs the shell function `unmounted` for a store and an fstab. `DATA` stands for the path `data`, on
-    // which nothing is mounted. fstab spells a space as `\040`.
-    let unmounted = |line: &str, store: &str| {
-        let fstab = scratch.file("fstab", &line.replace("DATA", &data.replace(' ', "\\040")), 0o644);
-        let [shell, arguments @ ..] = sh(&[MOUNTS, FSTAB, "unmounted \"$@\""]);
-        let output = Command::new(shell).args(arguments).args([&fstab, store]).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let escaped_data = data.replace(' ', r"\040");
+    let fstab = format!("/dev/a / ext4 defaults 0 1\nLABEL=data {escaped_data}/ xfs defaults,nofail 0 2");
 
     // The store is below the mount point, is the mount point, or is reached through a link.
     let store = format!("{data}/kwdb/store");
     for store in [&store, &data, &scratch.path("link/kwdb")] {
-        let table = "/dev/a / ext4 defaults 0 1
-LABEL=data DATA/ xfs defaults,nofail 0 2";
-        assert_eq!(unmounted(table, store), format!("Kunmounted {data}\0"));
+        assert_eq!(report_of_unmounted(&scratch, &fstab, store), format!("Kunmounted {data}\0"));
     }
+}
 
-    // These lines do not count.
+#[test]
+fn a_line_of_fstab_that_would_not_mount_the_store_at_boot_is_ignored() {
+    let scratch = Scratch::new("fstab-ignored");
+    let data = fs::canonicalize(scratch.dir("my data")).unwrap().to_str().unwrap().to_owned();
+    let escaped_data = data.replace(' ', r"\040");
+    let store = format!("{data}/kwdb/store");
+
     for (case, line) in [
         ("a comment", "# a DATA xfs defaults"),
         ("not mounted at boot", "a DATA xfs noauto"),
         ("mounted on demand", "a DATA xfs rw,x-systemd.automount"),
         ("another mount point", "a DATA2 xfs rw"),
     ] {
-        assert_eq!(unmounted(line, &store), "", "{case}");
+        let fstab = line.replace("DATA", &escaped_data);
+        assert_eq!(report_of_unmounted(&scratch, &fstab, &store), "", "{case}");
     }
+}
 
-    // Nor does one that is mounted.
-    assert_eq!(unmounted("proc /proc proc defaults", "/proc/store"), "");
+#[test]
+fn a_mount_point_of_fstab_that_is_mounted_is_not_reported() {
+    let scratch = Scratch::new("fstab-mounted");
+    assert_eq!(report_of_unmounted(&scratch, "proc /proc proc defaults", "/proc/store"), "");
 }
 
 #[test]

@@ -27,41 +27,36 @@ fn control_groups_name_the_unit_or_the_container() {
     let in_user_service = "3:pids:/user.slice/user@1000.service
 0::/user.slice/user@1000.service/app.slice/db.service
 ";
-    let groups_by_pid = [
-        (1, "0::/system.slice/kaiwudb.service\n"),
-        // Processes 2 and 3 were started from a login, so they get no owner.
-        (2, "0::/system.slice/ssh.service\n"),
-        (3, "0::/user.slice/user-0.slice/session-3.scope\n"),
-        (4, in_docker_scope.as_str()),
-        (5, in_docker_directory.as_str()),
-        (6, "0::/system.slice/supervisor.service\n"),
-        (7, in_user_service),
+
+    // A unit owns a node only if that is its main process, as process 1 is for kaiwudb.service.
+    let fake_systemctl = shell_script("case $* in *kaiwudb*) echo MainPID=1 ;; *) echo MainPID=99 ;; esac");
+    scratch.file("bin/systemctl", &fake_systemctl, 0o755);
+
+    let started_from_a_login = None;
+    let pid_groups_and_owner = [
+        (1, "0::/system.slice/kaiwudb.service\n", Some("Kof-unit 1 kaiwudb.service")),
+        (2, "0::/system.slice/ssh.service\n", started_from_a_login),
+        (3, "0::/user.slice/user-0.slice/session-3.scope\n", started_from_a_login),
+        (4, &in_docker_scope, Some(&format!("Kin-container 4 {id}"))),
+        (5, &in_docker_directory, Some(&format!("Kin-container 5 {id}"))),
+        (6, "0::/system.slice/supervisor.service\n", Some("Kin-service 6 supervisor.service")),
+        (7, in_user_service, Some("Kin-user-service 7 db.service")),
     ];
 
     let mut nodes = Vec::new();
-    for (pid, text) in groups_by_pid {
-        scratch.file(&format!("{pid}/cgroup"), text, 0o644);
+    let mut expected = Vec::new();
+    for (pid, groups, owner) in pid_groups_and_owner {
+        scratch.file(&format!("{pid}/cgroup"), groups, 0o644);
         nodes.push(scratch.path(&format!("{pid}/cmdline")));
+        expected.extend(owner);
     }
     // This process has ended, and has no files.
     nodes.push(scratch.path("ended/cmdline"));
-
-    let fake_systemctl = shell_script("case $* in *kaiwudb*) echo MainPID=1 ;; *) echo MainPID=99 ;; esac");
-    scratch.file("bin/systemctl", &fake_systemctl, 0o755);
 
     for shell in shells() {
         let reply = process_details(&shell, &scratch.path("bin"), &nodes);
 
         let owners = reply.split('\0').filter(|item| item.starts_with("Kof-") || item.starts_with("Kin-"));
-        // `of-unit` means that the unit owns the node: systemctl names process 1 as its main process.
-        // `in-service` means that the node only runs within another service.
-        let expected = [
-            "Kof-unit 1 kaiwudb.service",
-            &format!("Kin-container 4 {id}"),
-            &format!("Kin-container 5 {id}"),
-            "Kin-service 6 supervisor.service",
-            "Kin-user-service 7 db.service",
-        ];
         assert_eq!(owners.collect::<Vec<_>>(), expected, "{shell:?}");
     }
 }
