@@ -10,7 +10,7 @@ fn scale_in_with(cut: Cut) -> (World, End, Vec<Record>) {
     let plan = make_plan(&world, scale_in_of(&[4]));
     let mut run = Run::new(world, plan);
     run.cut_when_empty = Some(cut);
-    run.run(&[])
+    run.run_to_end()
 }
 
 /// Node 4, on host h4, is scaled in, and loses its network as soon as it is empty. Its liveness expires, but

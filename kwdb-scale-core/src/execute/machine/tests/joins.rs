@@ -61,7 +61,7 @@ fn undo_during_join_script(joining: Fact<String>, polls: usize, left: &[&str]) -
     let begun = world.now;
     run.world = world;
 
-    let (world, end, records) = run.run(&[Mishap::CancelUndo]);
+    let (world, end, records) = run.run(&[Mishap::RequestUndo]);
     let seconds = world.now.duration_since(begun).as_secs();
     (end, count_restores(&records), seconds)
 }
@@ -141,7 +141,7 @@ fn undo_after_failed_start(mut world: World) -> (Vec<String>, Vec<Record>) {
     world.certificates = vec![installed];
     run.world = world;
 
-    let (_, end, records) = run.run(&[Mishap::CancelUndo]);
+    let (_, end, records) = run.run(&[Mishap::RequestUndo]);
     let End::Undone(lines) = end else { panic!("{end:?}") };
     (lines, records)
 }
@@ -156,7 +156,8 @@ fn undo_restores_certificates_after_a_failed_start() {
     assert!(lines.iter().any(|line| line.contains(restored)), "{lines:?}");
 }
 
-/// Such files would block the next start on the new host, h8.
+/// The node on host h8 has failed to start. Any files that it has left in its stores would block the next
+/// start.
 #[test]
 fn undo_reports_that_a_failed_start_may_have_left_files_in_the_stores() {
     let (lines, _) = undo_after_failed_start(World::new(4));
@@ -192,7 +193,7 @@ fn executes_alternating_joins_and_removals() {
     let first_stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
     plan.steps.insert(first_stop + 1, join);
 
-    let (world, end, records) = Run::new(world, plan).run(&[]);
+    let (world, end, records) = Run::new(world, plan).run_to_end();
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, LeavingNodes(&[4, 5]), JoiningHosts(&[8, 9]), &end);

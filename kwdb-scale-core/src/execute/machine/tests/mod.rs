@@ -111,6 +111,7 @@ const ACTIONS_OF_A_SCALE_IN: [ActFilter; 3] = [
     |act| matches!(act, Act::Stop { .. }),
 ];
 
+/// In each case, one action of a scale-in fails for a minute from its first attempt.
 #[test]
 fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
     for act in ACTIONS_OF_A_SCALE_IN {
@@ -120,7 +121,7 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         let one_minute = 60;
         run.unreachable_for = Some((act, one_minute));
 
-        let (world, end, records) = run.run(&[]);
+        let (world, end, records) = run.run_to_end();
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
         assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
@@ -144,7 +145,7 @@ fn gives_up_an_action_within_minutes_if_the_host_stays_unreachable() {
         let one_day = 86_400;
         run.unreachable_for = Some((act, one_day));
 
-        let (world, end, _) = run.run(&[]);
+        let (world, end, _) = run.run_to_end();
 
         // An action is retried for four times its deadline of 30 s. The message has the number of attempts,
         // those 2 minutes, and the error of the unreachable host, "refused".
@@ -164,7 +165,7 @@ fn scale_in_of_two_nodes_succeeds_with_one_decommission_command() {
     let nodes = vec![NodeRef::Id(NodeId(4)), NodeRef::Host(host(5))];
     let plan = make_plan(&world, Goal::ScaleIn { nodes });
 
-    let (world, end, records) = Run::new(world, plan).run(&[]);
+    let (world, end, records) = Run::new(world, plan).run_to_end();
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, LeavingNodes(&[4, 5]), JoiningHosts(&[]), &end);
@@ -176,7 +177,7 @@ fn scale_in_of_two_nodes_succeeds_with_one_decommission_command() {
 fn scale_out_by_two_hosts_succeeds_without_faults() {
     let plan = make_plan(&World::new(3), Goal::ScaleOut { hosts: vec![host(7), host(8)] });
 
-    let (world, end, _) = Run::new(World::new(3), plan).run(&[]);
+    let (world, end, _) = Run::new(World::new(3), plan).run_to_end();
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, LeavingNodes(&[]), JoiningHosts(&[7, 8]), &end);
@@ -188,7 +189,7 @@ fn scale_in_marks_its_nodes_in_batches() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
     let plan = make_plan_with(options, &world, scale_in_of(&[4, 5, 6]));
 
-    let (world, end, records) = Run::new(world, plan).run(&[]);
+    let (world, end, records) = Run::new(world, plan).run_to_end();
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, LeavingNodes(&[4, 5, 6]), JoiningHosts(&[]), &end);
@@ -206,7 +207,7 @@ fn a_stalled_decommission_lists_the_remaining_ranges() {
     world.does_allocator_run = false;
     let replicas_left = world.replicas(4);
 
-    let (_, end, _) = Run::new(world, plan).run(&[]);
+    let (_, end, _) = Run::new(world, plan).run_to_end();
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled);
@@ -222,7 +223,7 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     let plan = make_plan_at(pace, &world, scale_in_of(&[4]));
     world.queue = queue;
     let began = world.now;
-    let (world, end, _) = Run::new(world, plan).run(&[]);
+    let (world, end, _) = Run::new(world, plan).run_to_end();
     assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
     (world.now.duration_since(began).as_secs(), world, end)
 }
@@ -231,16 +232,23 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
 #[test]
 fn requests_to_process_ranges_speed_up_a_scale_in() {
     let (unaided_secs, world, end) = scale_in_at(Pace::Server, Queue::Works);
-    assert!(world.asked.is_empty());
+    assert!(world.requested_ranges.is_empty());
     assert!(matches!(end, End::Done(_)), "{end:?}");
 
     for pace in [Pace::Tail, Pace::Full] {
         let (secs, world, end) = scale_in_at(pace, Queue::Works);
-        let asked = world.asked.len();
         assert!(secs < unaided_secs, "{pace:?}: {secs} s of {unaided_secs} s");
-        assert!(asked > 0, "{pace:?}");
+        assert!(!world.requested_ranges.is_empty(), "{pace:?}");
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        let reported = format!("{asked} requests to process a range");
+    }
+}
+
+#[test]
+fn scale_in_reports_how_many_requests_to_process_a_range_it_sent() {
+    for pace in [Pace::Tail, Pace::Full] {
+        let (_, world, _) = scale_in_at(pace, Queue::Works);
+
+        let reported = format!("{} requests to process a range", world.requested_ranges.len());
         assert!(world.details.iter().any(|line| line.contains(&reported)), "{:?}", world.details);
     }
 }
@@ -257,7 +265,7 @@ fn scale_in_succeeds_without_flooding_queues_that_ignore_its_requests() {
         Queue::Says(Enqueued::Raced("descriptor changed".into())),
     ] {
         let (_, world, end) = scale_in_at(Pace::Full, queue.clone());
-        let asked = world.asked.len();
+        let asked = world.requested_ranges.len();
         assert!(matches!(end, End::Done(_)), "{queue:?}: {end:?}");
         assert!(asked < flood_of_requests, "{queue:?}: {asked} asked");
         assert!(asked > 0, "{queue:?}");
@@ -269,7 +277,7 @@ fn scale_in_succeeds_without_requests_if_the_replicate_queues_are_unavailable() 
     let (_, world, end) = scale_in_at(Pace::Full, Queue::Absent);
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    assert!(world.asked.is_empty(), "{:?}", world.asked);
+    assert!(world.requested_ranges.is_empty(), "{:?}", world.requested_ranges);
 }
 
 #[test]
@@ -278,7 +286,7 @@ fn join_waits_until_the_node_reports_ready() {
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
     world.not_ready_answers = 5;
 
-    let (world, end, _) = Run::new(world, plan).run(&[]);
+    let (world, end, _) = Run::new(world, plan).run_to_end();
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert!(world.details.iter().any(|line| line.contains("it is ready")), "{:?}", world.details);
@@ -295,7 +303,7 @@ fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
         let began = world.now;
         world.copying = Some((copy_target, began + jiff::SignedDuration::from_secs(copy_takes)));
 
-        let (world, end, _) = Run::new(world, plan).run(&[]);
+        let (world, end, _) = Run::new(world, plan).run_to_end();
         assert!(matches!(end, End::Done(_)), "{end:?}");
         world.now.duration_since(began).as_secs()
     };
@@ -315,27 +323,20 @@ fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
 }
 
 #[test]
-fn an_outage_is_reported_at_once_with_each_error() {
+fn first_wait_message_of_an_outage_names_its_possible_causes() {
     let mut world = World::new(3);
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
     world.does_allocator_run = false;
 
-    // Every node falls silent just as the new one is started.
-    let silence_all_four_nodes = |world: &mut World| world.silent.extend(1..=4);
-    let (_, waits) = run_with_step(world, plan, silence_all_four_nodes);
+    // The only action is the start of the new node. At that moment, all four nodes stop answering.
+    let before_action = |world: &mut World| world.silent.extend(1..=4);
+    let (_, waits_after_the_start) = run_with_step(world, plan, before_action);
 
-    // The very first wait after the start says that no member answers, quotes their errors, and names the
-    // start as a possible cause.
-    let waiting_for = &waits[0];
-    let no_member_has_answered = "none has since";
-    for words in [
-        no_member_has_answered,
-        "this machine may be cut off",
-        address(&host(1)).as_str(),
-        "stop the node that was just started on host h7 first",
-    ] {
-        assert!(waiting_for.contains(words), "{words}: {waiting_for}");
-    }
+    let message = &waits_after_the_start[0];
+    assert!(message.contains("a member to answer: none has since"), "{message}");
+    assert!(message.contains("this machine may be cut off"), "{message}");
+    assert!(message.contains(address(&host(1)).as_str()), "it must quote a member's error: {message}");
+    assert!(message.contains("stop the node that was just started on host h7 first"), "{message}");
 }
 
 #[test]
@@ -354,9 +355,9 @@ fn sends_fewer_requests_while_the_replicate_queues_grow() {
         world.queue = Queue::Says(Enqueued::Processed);
         world.do_queues_grow = matches!(queues, Queues::Growing);
 
-        let (world, end, _) = Run::new(world, plan).run(&[]);
+        let (world, end, _) = Run::new(world, plan).run_to_end();
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        world.asked.len()
+        world.requested_ranges.len()
     };
 
     let with_steady_queues = count_requests(Queues::Steady);
@@ -376,10 +377,10 @@ fn successful_scale_out_at(pace: Pace, queue: Queue) -> (i64, usize) {
     world.queue = queue;
     let began = world.now;
 
-    let (world, end, _) = Run::new(world, plan).run(&[]);
+    let (world, end, _) = Run::new(world, plan).run_to_end();
     assert_world_matches_end(&world, LeavingNodes(&[]), JoiningHosts(&[7]), &end);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    (world.now.duration_since(began).as_secs(), world.asked.len())
+    (world.now.duration_since(began).as_secs(), world.requested_ranges.len())
 }
 
 /// A fifth node joins, so ranges with a replication factor of five need two more replicas. `Pace::Server`
@@ -421,7 +422,7 @@ fn a_stalled_decommission_quotes_the_servers_error() {
     world.queue = Queue::Says(Enqueued::Failed(server_error.into()));
     let replicas_left = world.replicas(4) as usize;
 
-    let (_, end, _) = Run::new(world, plan).run(&[]);
+    let (_, end, _) = Run::new(world, plan).run_to_end();
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     let reported = stopped.evidence.iter().filter(|e| e.contains(server_error)).count();
@@ -436,7 +437,7 @@ fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning(
     let mut later = world;
     later.nodes.get_mut(&2).unwrap().up = false;
 
-    let (after, end, records) = Run::new(later, plan).run(&[]);
+    let (after, end, records) = Run::new(later, plan).run_to_end();
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Refused);
@@ -484,7 +485,7 @@ fn undo_recommissions_the_node() {
     let polls_until_marked = 8;
     let mut mishaps = vec![Mishap::FreezeAllocator];
     mishaps.extend(vec![Mishap::Nothing; polls_until_marked]);
-    mishaps.push(Mishap::CancelUndo);
+    mishaps.push(Mishap::RequestUndo);
 
     let (world, end, _) = Run::new(world, plan).run(&mishaps);
 
@@ -492,35 +493,35 @@ fn undo_recommissions_the_node() {
     assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
 }
 
-/// The executor was killed while a mark was in flight. The mark takes effect later, so the undo must wait for
-/// it.
+/// The executor crashes during its first action, the command that marks node 4 as decommissioning. The
+/// command still takes effect later, so the undo must wait for it.
 #[test]
 fn undo_waits_for_a_decommission_command_in_flight() {
-    // Each mark lands within an action's deadline of 30 s.
+    // Each command takes effect within an action's deadline of 30 s.
     for seconds_in_flight in [1, 8, 29] {
         let world = World::new(4);
         let plan = make_plan(&world, scale_in_of(&[4]));
 
-        // The mishap kills the executor during the mark, resumes it, and requests the undo.
-        let (world, end, records) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
+        let (world, end, records) =
+            Run::new(world, plan).run(&[Mishap::CrashInNextActThenUndo(seconds_in_flight)]);
 
         assert!(matches!(end, End::Undone(_)), "{end:?}");
         assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
         assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
         let is_recommission = |r: &&Record| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. });
-        assert_eq!(records.iter().filter(is_recommission).count(), 1, "the late mark is cleared once");
+        assert_eq!(records.iter().filter(is_recommission).count(), 1, "the node is recommissioned once");
     }
 }
 
-/// The executor is killed during its mark, and an undo follows. The mark runs far beyond an action's deadline
-/// of 30 s, so the undo stops without claiming success.
+/// The executor crashes during its first action, the decommission command, which messages call "the mark".
+/// The command runs far beyond an action's deadline of 30 s, so the undo stops without claiming success.
 #[test]
 fn undo_times_out_if_the_decommission_command_keeps_running() {
     let world = World::new(4);
     let plan = make_plan(&world, scale_in_of(&[4]));
     let seconds_in_flight = 200;
 
-    let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
+    let (world, end, _) = Run::new(world, plan).run(&[Mishap::CrashInNextActThenUndo(seconds_in_flight)]);
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Deadline, "{stopped:?}");
@@ -528,18 +529,18 @@ fn undo_times_out_if_the_decommission_command_keeps_running() {
     assert!(!world.orphans.is_empty(), "the command is still in flight");
 }
 
-/// The executor is killed during its mark, and an undo follows. It cannot check whether the mark still runs,
-/// so it waits for the mark's full deadline. That wait does not count against its own deadline.
+/// The executor crashes during the decommission command. The undo cannot check whether that command still
+/// runs, so it waits as long as any action may take (`act_deadline`).
 #[test]
-fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
+fn wait_for_a_command_that_cannot_be_checked_does_not_time_the_undo_out() {
     let mut world = World::new(4);
     let mut plan = make_plan(&world, scale_in_of(&[4]));
-    // `join_deadline` also limits an undo. It is now so short that the wait would use it up.
+    // `join_deadline` is also the time limit of an undo. The wait would use all of it up, if it counted.
     plan.policy.join_deadline = plan.policy.act_deadline;
     world.hides_running_actions = true;
     let seconds_in_flight = 8;
 
-    let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
+    let (world, end, _) = Run::new(world, plan).run(&[Mishap::CrashInNextActThenUndo(seconds_in_flight)]);
 
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
@@ -553,7 +554,7 @@ fn step_function_writes_the_same_records_as_the_executor() {
     let world = World::new(4);
     let plan = make_plan(&world, scale_in_of(&[4]));
 
-    let (_, _, records_of_executor) = Run::new(world.clone(), plan.clone()).run(&[]);
+    let (_, _, records_of_executor) = Run::new(world.clone(), plan.clone()).run_to_end();
     let (records_of_step, _) = run_with_step(world, plan, NO_DISTURBANCE);
 
     // Only the first record is missing: `step` does not write `Begun`.

@@ -19,35 +19,42 @@ fn killed_in_stop(next: Event, leaving_host: Host) -> (World, End, Vec<Record>) 
     let plan = make_plan(&world, scale_in_of(&[4]));
     let mut run = Run::new(world, plan);
     run.killed_in_stop = Some(next);
-    run.run(&[])
+    run.run_to_end()
 }
+
+const RESUME: Event = Event::Start;
+const UNDO: Event = Event::Cancel(Cancel::Undo);
 
 /// The executor is killed after node 4 has exited, but before its service is disabled.
 #[test]
-fn resume_and_undo_disable_the_service_after_a_crash_during_the_stop() {
-    // A resume finishes the removal. `assert_world_matches_end` checks that the service is disabled.
-    let (world, end, _) = killed_in_stop(Event::Start, Host::Reachable);
+fn resume_disables_the_service_after_a_crash_during_the_stop() {
+    let (world, end, _) = killed_in_stop(RESUME, Host::Reachable);
     assert!(matches!(end, End::Done(_)), "{end:?}");
+    // This also asserts that the service is disabled.
     assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
+}
 
-    // An undo cannot bring a stopped node back, so it disables the service too.
-    let (world, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Reachable);
+/// Node 4 has already exited. An undo cannot bring it back, and so completes its removal.
+#[test]
+fn undo_disables_the_service_after_a_crash_during_the_stop() {
+    let (world, end, _) = killed_in_stop(UNDO, Host::Reachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(notes[0].ends_with("stays marked and leaves"), "{notes:?}");
     assert!(world.disabled.contains(&4), "the service of node 4 must be disabled");
 }
 
-/// The executor is killed after node 4 has exited, but before its service is disabled. From then on, every
-/// stop command on its host h4 fails with "no answer in time".
+/// Node 4 has exited, but its service is still enabled. The resume repeats the stop command on host h4.
 #[test]
-fn reports_a_service_that_cannot_be_disabled() {
-    // A resume repeats the stop command, and gives up.
-    let (_, end, _) = killed_in_stop(Event::Start, Host::Unreachable);
+fn resume_gives_up_if_the_service_cannot_be_disabled() {
+    let (_, end, _) = killed_in_stop(RESUME, Host::Unreachable);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert!(stopped.message.contains("stopping h4 (node 4)"), "{stopped:?}");
+}
 
-    // An undo finishes, but warns of the service.
-    let (_, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Unreachable);
+/// Node 4 has exited, but its service is still enabled. Its host h4 gives "no answer in time".
+#[test]
+fn undo_finishes_with_a_warning_if_the_service_cannot_be_disabled() {
+    let (_, end, _) = killed_in_stop(UNDO, Host::Unreachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(notes[0].contains("something may start node 4 again on host h4"), "{notes:?}");
     assert!(notes[0].contains("no answer in time"), "{notes:?}");
@@ -61,7 +68,7 @@ fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
         world.process = Some(process);
         let plan = make_plan(&world, scale_in_of(&[4]));
 
-        let (world, end, _) = Run::new(world, plan).run(&[]);
+        let (world, end, _) = Run::new(world, plan).run_to_end();
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
         // This asserts that node 4 is really down.
@@ -78,7 +85,7 @@ fn reports_a_node_that_is_restarted_after_its_stop() {
         world.restarts_after = Some(seconds);
         let plan = make_plan(&world, scale_in_of(&[4]));
 
-        let (world, end, _) = Run::new(world, plan).run(&[]);
+        let (world, end, _) = Run::new(world, plan).run_to_end();
 
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert!(stopped.message.contains("restarted by something else"), "{seconds}: {stopped:?}");

@@ -25,8 +25,8 @@ fn mishap() -> impl Strategy<Value = Mishap> {
         2 => Just(Mishap::FailNextAct),
         3 => Just(Mishap::CrashAndResume),
         1 => Just(Mishap::CancelLeave),
-        1 => Just(Mishap::CancelUndo),
-        1 => (1..30_u8).prop_map(Mishap::OrphanNextAct),
+        1 => Just(Mishap::RequestUndo),
+        1 => (1..30_u8).prop_map(Mishap::CrashInNextActThenUndo),
         1 => Just(Mishap::Shutdown),
         1 => (0..30_u8).prop_map(Mishap::Pause),
         1 => Just(Mishap::FailNextHook),
@@ -112,7 +112,7 @@ fn assert_safe_whenever_the_store_fails(start: fn() -> Run, mishaps: &[Mishap]) 
 #[ignore = "slow"]
 fn failure_of_the_shared_store_is_safe_at_every_record() {
     let no_mishaps = [];
-    let undo = after_the_mark(Mishap::CancelUndo);
+    let undo = after_the_mark(Mishap::RequestUndo);
     let due_in_seconds = 0;
     let pause = after_the_mark(Mishap::Pause(due_in_seconds));
 
@@ -131,7 +131,7 @@ fn pause_during_a_store_outage_prevents_the_pending_hook_or_stop() {
     for goal in [removal.clone(), with_hooks(removal)] {
         let start = || Run::new(World::new(4), make_plan(&World::new(4), goal.clone()));
         // A first run finds the position of the hook or the stop in the journal.
-        let (_, _, records) = start().run(&[]);
+        let (_, _, records) = start().run_to_end();
         let delayed_record = records.iter().position(|record| {
             matches!(record, Record::HookStarted { .. } | Record::Intent { act: Act::Stop { .. }, .. })
         });
@@ -141,7 +141,7 @@ fn pause_during_a_store_outage_prevents_the_pending_hook_or_stop() {
         run.store.is_shared = true;
         run.store.trouble_at_record = Some((delayed_record.unwrap(), Trouble::Outage));
         run.pauses_in_outage = true;
-        let (world, end, records) = run.run(&[]);
+        let (world, end, records) = run.run_to_end();
 
         assert_eq!(stop_reason(&end), Some(StopReason::Suspended), "{end}");
         assert!(world.nodes[&4].up, "{end}");
@@ -162,15 +162,14 @@ fn guard_recommissions_even_without_the_journal_and_the_lock() {
 }
 
 /// A member dies while the shared store is down, so the guard recommissions the leaving node. Meanwhile
-/// another process takes the lock, which is what "taken over" means here. So the ending advises watching the
-/// operation, not undoing it.
+/// another process takes the lock, and with it the operation. The user should now watch that process.
 #[test]
 fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
     mishaps.push(Mishap::KillStaying);
     let mut run = removal_of_node_5();
     run.store.is_shared = true;
-    run.is_replaced_in_recommission = true;
+    run.is_taken_over_in_recommission = true;
 
     let (_, end, _) = run.run(&mishaps);
     assert_eq!(stop_reason(&end), Some(StopReason::Journal));
@@ -180,15 +179,16 @@ fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     assert!(!text.contains("undo"), "{text}");
 }
 
-/// Node 5 is leaving, and ranges have yet to drop replicas. The request for an undo cannot be recorded, so
-/// the undo does not begin. Then a member dies. The guard needs no record: it clears the mark, and the run
-/// stops because of the journal.
+/// Node 5 is leaving. An undo is requested, but cannot begin, because the journal cannot record it. Then a
+/// member dies while ranges drop replicas. The guard needs no record, so it still recommissions node 5.
 #[test]
 fn guard_recommissions_while_an_undo_waits_for_the_store() {
     for trouble in [Trouble::SlowJournal, Trouble::Outage] {
         let mut mishaps = after_the_mark(Mishap::Store(trouble));
-        // One mishap comes at each poll. `CancelUndo` requests the undo.
-        mishaps.extend([Mishap::FreezeAllocator, Mishap::CancelUndo, Mishap::Nothing, Mishap::KillStaying]);
+        // One mishap comes at each poll. With KWDB's allocator frozen, the ranges never finish dropping
+        // replicas.
+        mishaps.push(Mishap::FreezeAllocator);
+        mishaps.extend([Mishap::RequestUndo, Mishap::Nothing, Mishap::KillStaying]);
 
         let (world, end, _) = removal_of_node_5().run(&mishaps);
         assert_eq!(stop_reason(&end), Some(StopReason::Journal), "{trouble:?}: {end}");
@@ -200,7 +200,7 @@ fn guard_recommissions_while_an_undo_waits_for_the_store() {
 /// marked.
 #[test]
 fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
-    let mut mishaps = after_the_mark(Mishap::CancelUndo);
+    let mut mishaps = after_the_mark(Mishap::RequestUndo);
     mishaps.push(Mishap::KillStaying);
     // A first run finds the position of the undo's recommission in the journal.
     let (_, _, records) = removal_of_node_5().run(&mishaps);
@@ -220,25 +220,25 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
 /// empty.
 #[test]
 fn scale_in_stalls_if_the_allocator_stops_while_a_range_has_surplus_replicas() {
-    let mut stalls_with_an_empty_node = 0;
     let ranges = 6;
     let drops_per_range = 2;
-
-    for drops_before_the_stop in 0..ranges * drops_per_range {
-        let mut mishaps = after_the_mark(Mishap::Move(drops_before_the_stop));
+    let run_with_allocator_stopping_after = |drops| {
+        let mut mishaps = after_the_mark(Mishap::Move(drops));
         mishaps.push(Mishap::FreezeAllocator);
+        removal_of_node_5().run(&mishaps)
+    };
+    let has_surplus = |world: &World| world.ranges.iter().any(|replicas| replicas.len() > 3);
 
-        let (world, end, _) = removal_of_node_5().run(&mishaps);
+    let runs = (0..ranges * drops_per_range).map(run_with_allocator_stopping_after);
+    let runs_with_surplus = Vec::from_iter(runs.filter(|(world, ..)| has_surplus(world)));
 
-        let has_surplus_replicas = world.ranges.iter().any(|replicas| replicas.len() > 3);
-        if has_surplus_replicas {
-            assert_eq!(stop_reason(&end), Some(StopReason::Stalled), "{end}");
-            let is_node_5_empty = !world.ranges.concat().contains(&5);
-            stalls_with_an_empty_node += usize::from(is_node_5_empty);
-        }
+    for (_, end, _) in &runs_with_surplus {
+        assert_eq!(stop_reason(end), Some(StopReason::Stalled), "{end}");
     }
-
-    assert_ne!(stalls_with_an_empty_node, 0, "some run must stall with no replica left on node 5");
+    assert!(
+        runs_with_surplus.iter().any(|(world, ..)| !world.ranges.concat().contains(&5)),
+        "some run must stall with no replica left on node 5"
+    );
 }
 
 /// The stop of the leaving node cannot be recorded, so it never begins. The result must describe the node as
@@ -246,13 +246,13 @@ fn scale_in_stalls_if_the_allocator_stops_while_a_range_has_surplus_replicas() {
 #[test]
 fn action_whose_record_has_failed_is_not_reported() {
     // A first run finds the position of the stop in the journal. In the second, the journal fails there.
-    let (_, _, records) = replacement_run().run(&[]);
+    let (_, _, records) = replacement_run().run_to_end();
     let stop =
         records.iter().position(|record| matches!(record, Record::Intent { act: Act::Stop { .. }, .. }));
 
     let mut run = replacement_run();
     run.store.trouble_at_record = Some((stop.unwrap(), Trouble::Outage));
-    let (_, end, _) = run.run(&[]);
+    let (_, end, _) = run.run_to_end();
 
     let text = end.to_string();
     assert!(text.contains("stays marked"), "{text}");

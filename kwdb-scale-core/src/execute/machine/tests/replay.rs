@@ -32,8 +32,10 @@ fn replay_remembers_that_the_operation_gives_way() {
     assert_eq!(ledger.purpose(), Some(Purpose::GiveWay));
 }
 
+/// `Mark` is the decommission command. After a timeout it may still take effect, which a resumed run must
+/// know.
 #[test]
-fn mark_that_has_timed_out_may_still_arrive() {
+fn replay_remembers_a_decommission_command_that_got_no_answer() {
     let timeout = ActResult::Failed { kind: PortErrorKind::Deadline, message: String::new() };
     let ledger = replay(&[intent(Act::Mark { nodes: vec![NODE] }), outcome(timeout)]);
     assert!(ledger.has_unanswered_mark);
@@ -81,9 +83,10 @@ fn repeated_change_of_a_setting_saves_someone_elses_value_for_restoring() {
     assert_eq!(ledger.saved["rate"].old.as_deref(), Some("theirs"));
 }
 
-/// A new state has seen no poll, so nothing shows that the leaving node is down.
 #[test]
-fn node_may_be_live_before_any_witness_has_answered() {
-    let state = State::new(scale_in());
-    assert!(may_be_live(&state.roster, state.witnesses.roll_call(), NODE));
+fn leaving_node_counts_as_possibly_live_before_the_first_poll() {
+    let before_the_first_poll = State::new(scale_in());
+    let no_answers = before_the_first_poll.witnesses.roll_call();
+
+    assert!(may_be_live(&before_the_first_poll.roster, no_answers, NODE));
 }

@@ -38,7 +38,7 @@ pub(super) enum Mishap {
     FailNextAct,
     CrashAndResume,
     CancelLeave,
-    CancelUndo,
+    RequestUndo,
     Shutdown,
     /// A pause is due in this many seconds.
     Pause(u8),
@@ -47,7 +47,7 @@ pub(super) enum Mishap {
     Queue(Queue),
     /// The executor is killed during the next action, and an undo follows. An interrupted mark takes effect
     /// this many seconds later.
-    OrphanNextAct(u8),
+    CrashInNextActThenUndo(u8),
 }
 
 /// How long a node stays cut off from the network.
@@ -84,7 +84,7 @@ pub(super) struct Run {
     /// The caller asks for a pause as soon as the machine waits for the store.
     pub pauses_in_outage: bool,
     /// Another process takes the lock during a recommission.
-    pub is_replaced_in_recommission: bool,
+    pub is_taken_over_in_recommission: bool,
     /// When the machine last decided, the journal was behind or the lease had expired.
     was_store_in_trouble: bool,
     /// The state of the world at the last poll.
@@ -112,7 +112,7 @@ impl Run {
             cut_when_empty: None,
             killed_in_stop: None,
             pauses_in_outage: false,
-            is_replaced_in_recommission: false,
+            is_taken_over_in_recommission: false,
             was_store_in_trouble: false,
             seen: None,
             confirmed: BTreeMap::new(),
@@ -254,10 +254,10 @@ impl Run {
             Mishap::LoseNextAct => self.loses_next_answer = true,
             Mishap::FailNextAct => self.fails_next_act = true,
             Mishap::CrashAndResume => self.resume(),
-            Mishap::OrphanNextAct(seconds) => self.orphan = Some(*seconds),
+            Mishap::CrashInNextActThenUndo(seconds) => self.orphan = Some(*seconds),
             Mishap::CancelLeave => self.ask(Event::Cancel(Cancel::Leave)),
             Mishap::Queue(queue) => self.world.queue = queue.clone(),
-            Mishap::CancelUndo => self.ask(Event::Cancel(Cancel::Undo)),
+            Mishap::RequestUndo => self.ask(Event::Cancel(Cancel::Undo)),
             Mishap::Shutdown => self.requests.push_back(Input::Shutdown),
             Mishap::Pause(seconds) => {
                 self.requests
@@ -268,7 +268,13 @@ impl Run {
         }
     }
 
-    /// Runs the operation to its end, with one mishap at each poll.
+    /// Like [`run`](Self::run), without a script of mishaps.
+    pub(super) fn run_to_end(self) -> (World, End, Vec<Record>) {
+        self.run(&[])
+    }
+
+    /// Runs the operation to its end, with one mishap at each poll. Returns the final world, the result and
+    /// the journal.
     pub(super) fn run(mut self, mishaps: &[Mishap]) -> (World, End, Vec<Record>) {
         let mut script = mishaps.iter();
         let mut last_wait = String::new();
@@ -285,7 +291,7 @@ impl Run {
                 Output::Effect(Effect::Act(order)) => {
                     let is_recommission = matches!(order.act, Act::Recommission { .. });
                     self.act(*order);
-                    if is_recommission && self.is_replaced_in_recommission {
+                    if is_recommission && self.is_taken_over_in_recommission {
                         self.store.suffer(Trouble::LockIsTaken, now);
                     }
                 }

@@ -7,29 +7,39 @@ use super::*;
 
 /// Runs a scale-in of node 4. `status` has the extra replicas that each member's decommission status reports,
 /// or is `None` if the port has no status.
-fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
+fn scale_in_with_status(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
     let mut world = World::new(4);
     let plan = make_plan(&world, scale_in_of(&[4]));
     world.status = status;
-    Run::new(world, plan).run(&[])
+    Run::new(world, plan).run_to_end()
 }
 
-/// Node 4 leaves, and no range descriptor lists it any more. The operation also asks two members for its
-/// decommission status. It finishes if they report no replicas, or if no such status is available.
+const NO_REPLICAS: Option<BTreeMap<u32, u64>> = Some(BTreeMap::new());
+const UNAVAILABLE: Option<BTreeMap<u32, u64>> = None;
+
+/// No range descriptor lists the leaving node any more. Its decommission status is only a second opinion.
 #[test]
-fn asks_two_members_before_a_node_counts_as_empty() {
-    let no_replicas = Some(BTreeMap::new());
-    let unavailable = None;
+fn scale_in_finishes_if_the_status_shows_no_replicas_or_is_unavailable() {
+    for status in [NO_REPLICAS, UNAVAILABLE] {
+        let (_, end, records) = scale_in_with_status(status.clone());
 
-    for (status, case) in [(no_replicas, "no replicas"), (unavailable, "unavailable")] {
-        let (world, end, records) = scale_in(status);
-
-        assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
-        // Each poll for the status has asked both member 1 and member 2.
-        assert_eq!(world.status_through, BTreeSet::from([vec![1, 2]]), "{case}");
-        // Reading the status must not mark the node again.
+        assert!(matches!(end, End::Done(_)), "{status:?}: {end:?}");
         let is_mark = |r: &&Record| matches!(r, Record::Intent { act: Act::Mark { .. }, .. });
-        assert_eq!(records.iter().filter(is_mark).count(), 1, "{case}");
+        assert_eq!(
+            records.iter().filter(is_mark).count(),
+            1,
+            "{status:?}: one decommission command suffices"
+        );
+    }
+}
+
+#[test]
+fn each_poll_for_the_status_asks_two_members() {
+    for status in [NO_REPLICAS, UNAVAILABLE] {
+        let (world, ..) = scale_in_with_status(status.clone());
+
+        let members_1_and_2 = vec![1, 2];
+        assert_eq!(world.asked_for_status, BTreeSet::from([members_1_and_2]), "{status:?}");
     }
 }
 
@@ -40,7 +50,7 @@ fn node_is_not_stopped_while_one_member_still_counts_replicas_on_it() {
     for member in [1, 2] {
         let replicas_by_member = BTreeMap::from([(member, 3)]);
 
-        let (world, end, records) = scale_in(Some(replicas_by_member));
+        let (world, end, records) = scale_in_with_status(Some(replicas_by_member));
 
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");

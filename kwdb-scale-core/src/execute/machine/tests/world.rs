@@ -90,12 +90,12 @@ pub(crate) struct World {
     /// `true` if the replicate queues grow with every request.
     pub(crate) do_queues_grow: bool,
     /// Ranges that servers were asked to process.
-    pub(crate) asked: Vec<RangeId>,
+    pub(crate) requested_ranges: Vec<RangeId>,
     /// For each member, extra replicas that its decommission status reports beyond the real ones. `None` if
     /// the port has no status.
     pub(crate) status: Option<BTreeMap<u32, u64>>,
     /// Each set of members that a single poll asked for the decommission status.
-    pub(crate) status_through: BTreeSet<Vec<u32>>,
+    pub(crate) asked_for_status: BTreeSet<Vec<u32>>,
     /// The results of successive certificate inspections. The last one repeats.
     pub(crate) certificates: Vec<CertificateFacts>,
     /// The result of the most recent certificate inspection.
@@ -137,9 +137,9 @@ impl World {
             queue: Queue::Absent,
             not_ready_answers: 0,
             do_queues_grow: false,
-            asked: Vec::new(),
+            requested_ranges: Vec::new(),
             status: Some(BTreeMap::new()),
-            status_through: BTreeSet::new(),
+            asked_for_status: BTreeSet::new(),
             certificates: Vec::new(),
             last_certificates: None,
             settings: crate::policy::SETTINGS
@@ -194,7 +194,7 @@ impl World {
 
     /// Answers a request to process a range. Ids of ranges count from 1, and the first replica has the lease.
     fn nudge(&mut self, nudge: &Nudge) -> Nudged {
-        self.asked.push(nudge.range);
+        self.requested_ranges.push(nudge.range);
         match &self.queue {
             // The queue was available earlier, and has disappeared since.
             Queue::Absent => return Err((PortErrorKind::Unsupported, "no queue".into())),
@@ -283,7 +283,7 @@ impl World {
                         ranges_underreplicated: Some(0),
                         replicate_purgatory: Some(0),
                         replicate_pending: Some(if self.do_queues_grow {
-                            50 * self.asked.len() as u64
+                            50 * self.requested_ranges.len() as u64
                         } else {
                             0
                         }),
@@ -423,7 +423,7 @@ impl World {
 
     pub(crate) fn answer(&mut self, look: &Look) -> Looked {
         if !look.statuses.is_empty() {
-            self.status_through.insert(look.statuses.iter().map(|(via, _)| via.node.0).collect());
+            self.asked_for_status.insert(look.statuses.iter().map(|(via, _)| via.node.0).collect());
         }
         let decommission_status = |(via, nodes): &(Gateway, Vec<NodeId>)| {
             (via.sql_address.clone(), self.decommission_status(via, nodes))
