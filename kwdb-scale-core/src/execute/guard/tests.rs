@@ -165,18 +165,12 @@ fn advance_and_assert_agreement(
     (response, after)
 }
 
-/// If a member fails while ranges drop replicas, the guard must recommission the leaving node, and otherwise
-/// it must not. [`Danger`] is an independent model of that rule. The test searches all states that the guard
-/// and the model can reach together, and tries every input in each.
-#[test]
-fn guard_agrees_with_the_model_in_every_reachable_phase() {
+/// Tries every input in every state that the guard and the model can reach together. Returns those states,
+/// and how often the guard asked to mark the node again.
+fn assert_agreement_in_all_states_from(starts: &[(Phase, Danger)]) -> (Vec<(Phase, Danger)>, usize) {
     let sightings = all_sightings();
     let healths = all_healths();
-    // The search starts while the node is being marked as decommissioning, and after that.
-    let mut reached = vec![
-        (Phase::Marking, Danger::AnyMark { is_recommissioned: false }),
-        (Phase::Counting, Danger::Uncounted),
-    ];
+    let mut reached = starts.to_vec();
     let mut repeated_marks = 0;
 
     let mut next = 0;
@@ -193,8 +187,20 @@ fn guard_agrees_with_the_model_in_every_reachable_phase() {
         }
         next += 1;
     }
+    (reached, repeated_marks)
+}
 
-    assert!(repeated_marks > 0, "the search must reach a new mark");
+/// Once a node is marked as decommissioning, ranges may drop replicas. If a member fails meanwhile, the guard
+/// must recommission the node, and otherwise it must not. [`Danger`] is an independent model of that rule.
+#[test]
+fn guard_agrees_with_the_model_in_every_reachable_phase() {
+    // A state is a pair: the guard's phase, and the model's danger.
+    let during_the_mark = (Phase::Marking, Danger::AnyMark { is_recommissioned: false });
+    let after_the_mark = (Phase::Counting, Danger::Uncounted);
+
+    let (reached, repeated_marks) = assert_agreement_in_all_states_from(&[during_the_mark, after_the_mark]);
+
+    assert!(repeated_marks > 0, "the search must reach a mark that follows a recommission");
     assert!(reached.contains(&(Phase::Over, Danger::Past)), "the search must reach the end of the guard");
 }
 
@@ -210,11 +216,12 @@ fn ends_attempts(health: &Health) -> bool {
 }
 
 /// After a recommission, the guard marks the node as decommissioning again only when all members have been
-/// healthy for `PROBATION_SECS`. Each interruption makes that time start again.
+/// healthy for 30 s (`PROBATION_SECS`). Each interruption makes that time start again.
 #[test]
 fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
-    let member_in_trouble = Health { has_trouble: true, ..healthy_at(20) };
-    let members_disagree = Health { marks: Marks::Disputed, ..healthy_at(20) };
+    let interrupted_at = 20;
+    let member_in_trouble = Health { has_trouble: true, ..healthy_at(interrupted_at) };
+    let members_disagree = Health { marks: Marks::Disputed, ..healthy_at(interrupted_at) };
     let member_down = Sighting {
         troubles: vec![Trouble { member: MEMBER, is_down: true }],
         leaving: vec![LeavingNode { id: LEAVING, may_be_marked: true, may_be_live: true }],
@@ -231,11 +238,9 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
         let mut marks_again_at = |second| {
             phase.advance(Input::Health(&healthy_at(second))) == Response::Recovery(Recovery::MarkAgain)
         };
-        // Without the interruption, the time would be up at this poll.
-        let healthy_again = PROBATION_SECS;
-        assert!(!marks_again_at(healthy_again));
-        assert!(!marks_again_at(healthy_again + PROBATION_SECS - 1));
-        assert!(marks_again_at(healthy_again + PROBATION_SECS));
+        assert!(!marks_again_at(30), "the 30 s start again at this first healthy poll");
+        assert!(!marks_again_at(59));
+        assert!(marks_again_at(60));
     }
 }
 

@@ -231,19 +231,32 @@ mod tests {
         roll_call(views).with_role(Role::Witness).iter().map(|member| member.0).collect()
     }
 
-    /// The cluster has five members, and node 5 is the one that may be lost.
-    #[test]
-    fn node_is_proven_lost_only_if_most_members_see_it_alone_down_and_none_sees_it_live() {
-        const ALL_BUT_5: &[u32] = &[1, 2, 3, 4];
-        let others = ALL_BUT_5.iter().copied().map(NodeId).collect();
-        let is_proven = |views| roll_call(views).proves_sole_loss(NodeId(5), &others);
+    const ALL_BUT_5: &[u32] = &[1, 2, 3, 4];
 
+    fn proves_loss_of_5(views: &[(u32, &[u32])]) -> bool {
+        let others = ALL_BUT_5.iter().copied().map(NodeId).collect();
+        roll_call(views).proves_sole_loss(NodeId(5), &others)
+    }
+
+    #[test]
+    fn proof_of_a_loss_needs_three_of_five_members() {
         // Each entry is a member, and the nodes that it sees live.
-        assert!(is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5)]), "three of five agree");
-        assert!(is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[])]), "4 is no witness");
-        assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5)]), "two of five are no majority");
-        assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, &[1, 2, 3])]), "3 also sees 4 down");
-        assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[5])]), "4 sees 5 live");
+        assert!(proves_loss_of_5(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5)]));
+        assert!(!proves_loss_of_5(&[(1, ALL_BUT_5), (2, ALL_BUT_5)]));
+    }
+
+    #[test]
+    fn loss_is_not_proven_if_a_witness_sees_a_second_node_down() {
+        // Each entry is a member, and the nodes that it sees live. Member 3 also sees node 4 down.
+        assert!(!proves_loss_of_5(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, &[1, 2, 3])]));
+    }
+
+    #[test]
+    fn member_that_is_no_witness_blocks_the_proof_only_if_it_sees_the_lost_node_live() {
+        // Each entry is a member, and the nodes that it sees live. Member 4 does not see itself, so it is no
+        // witness.
+        assert!(proves_loss_of_5(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[])]));
+        assert!(!proves_loss_of_5(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[5])]));
     }
 
     #[test]
