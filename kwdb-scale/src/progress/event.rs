@@ -388,12 +388,12 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_displays_a_wait_only_if_it_is_not_for_the_remaining_replicas() {
+    fn snapshot_displays_a_wait_unless_it_repeats_the_replica_count() {
         let mut snapshot = scale_in_with_replicas_left(31, 58);
         let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
 
         snapshot.apply(snapshot.began, &waiting_for("31 replicas to move"));
-        assert_eq!(snapshot.to_string(), line);
+        assert_eq!(snapshot.to_string(), line, "the count already says this");
 
         snapshot.apply(snapshot.began, &waiting_for("n1 is down"));
         assert_eq!(snapshot.to_string(), format!("{line}, waiting: n1 is down"));

@@ -95,20 +95,41 @@ impl EventFilter {
 mod tests {
     use super::*;
 
-    #[test]
-    fn counts_pass_every_five_seconds_repeats_every_minute_and_zero_at_once() {
-        let mut filter = EventFilter::default();
-        let mut is_shown = |second: i64, progress: Progress| {
-            filter.admits(&Event::Progress { at: Timestamp::from_second(second).unwrap(), progress })
-        };
-        let replicas_left = |left| Progress::Replicas { left, of: 9, per_minute: 0.0, eta: None };
+    /// Passes a count of the replicas that are left to `filter`, and returns `true` if it gets a line.
+    fn shows_count(filter: &mut EventFilter, left: u64, at: Timestamp) -> bool {
+        let progress = Progress::Replicas { left, of: 9, per_minute: 0.0, eta: None };
+        filter.admits(&Event::Progress { at, progress })
+    }
 
-        assert!(is_shown(0, replicas_left(9)), "the first count");
-        assert!(!is_shown(4, replicas_left(8)), "a new count after 4 s");
-        assert!(is_shown(5, replicas_left(7)), "a new count after 5 s");
-        assert!(!is_shown(64, replicas_left(7)), "a repeat after 59 s");
-        assert!(is_shown(65, replicas_left(7)), "a repeat after 60 s");
-        assert!(is_shown(66, replicas_left(0)), "zero after 1 s");
-        assert!(!is_shown(80, replicas_left(0)), "a repeat of zero after 14 s");
+    fn at_second(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    #[test]
+    fn new_replica_count_is_shown_after_five_seconds() {
+        let mut filter = EventFilter::default();
+        assert!(shows_count(&mut filter, 9, at_second(0)));
+
+        assert!(!shows_count(&mut filter, 8, at_second(4)));
+        assert!(shows_count(&mut filter, 7, at_second(5)));
+    }
+
+    #[test]
+    fn unchanged_replica_count_is_repeated_after_a_minute() {
+        let mut filter = EventFilter::default();
+        assert!(shows_count(&mut filter, 9, at_second(0)));
+        assert!(shows_count(&mut filter, 7, at_second(5)));
+
+        assert!(!shows_count(&mut filter, 7, at_second(5 + 59)));
+        assert!(shows_count(&mut filter, 7, at_second(5 + 60)));
+    }
+
+    #[test]
+    fn only_the_first_count_of_zero_is_shown_at_once() {
+        let mut filter = EventFilter::default();
+        assert!(shows_count(&mut filter, 7, at_second(0)));
+
+        assert!(shows_count(&mut filter, 0, at_second(1)));
+        assert!(!shows_count(&mut filter, 0, at_second(15)));
     }
 }

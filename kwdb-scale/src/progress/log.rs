@@ -236,12 +236,22 @@ mod tests {
         let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
         writer.write(&step_started(2, "do 2"));
         assert_eq!(progress_line(dir.path()).unwrap(), "scale-in of n5: step 2 of 4, do 2");
-        let events = follow_log(dir.path());
+        let _follower = follow_log(dir.path());
 
         // Simulate a killed process: the lock is released, and no `Ended` event is written.
         drop(writer);
         assert_eq!(progress_line(dir.path()), None);
         assert!(Reader::open(dir.path()).unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn follower_ends_after_the_last_event_of_a_killed_writer() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
+        writer.write(&step_started(2, "do 2"));
+        let events = follow_log(dir.path());
+
+        drop(writer);
 
         let lines = remaining_lines(events).await;
         let before_the_first_step = "scale-in of n5: comparing the cluster with the plan";
@@ -306,13 +316,22 @@ mod tests {
         overfill_with_notes(&mut writer, dir.path());
 
         assert!(progress_line(dir.path()).unwrap().contains("step 3 of 4, do 3"));
+    }
 
-        // A follower that starts only now learns of the step too.
+    /// A full log is restarted with a snapshot of the operation, which gives a follower its first line.
+    #[tokio::test]
+    async fn follower_of_a_restarted_log_learns_the_current_step() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
+        writer.write(&step_started(3, "do 3"));
+        overfill_with_notes(&mut writer, dir.path());
+
         let events = follow_log(dir.path());
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
         drop(writer);
+
         let lines = remaining_lines(events).await;
-        assert_eq!(lines[1], "[3/4] do 3", "the current step follows the line of the snapshot");
+        assert_eq!(lines[1], "[3/4] do 3");
         assert_eq!(lines.last().unwrap(), "done");
     }
 

@@ -270,7 +270,8 @@ mod tests {
         copies
     }
 
-    /// The range still has to move, but has no learner. It waits until KWDB's periodic scan reaches it.
+    /// Only one time-series range is left to move. Its earlier copies have finished, and no new one has
+    /// begun. So it waits until KWDB's periodic scan reaches it.
     #[test]
     fn time_series_range_that_is_not_being_copied_is_left_to_kwdbs_scanner() {
         let copies = after_finished_copies_of_a_time_series_range();

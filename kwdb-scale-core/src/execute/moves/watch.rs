@@ -256,16 +256,25 @@ mod tests {
         }
     }
 
-    /// `add` returns the number of samples so far. It ignores one that comes less than `spacing` after the
-    /// last.
+    /// `add` returns the number of samples so far.
     #[test]
-    fn samples_are_spaced_by_the_servers_clock() {
+    fn sample_that_follows_the_last_too_soon_is_not_counted() {
         let spacing = SignedDuration::from_secs(5);
         let mut samples = Samples::default();
         assert_eq!(samples.add(at_second(0), spacing), 1);
         assert_eq!(samples.add(at_second(4), spacing), 1);
         assert_eq!(samples.add(at_second(5), spacing), 2);
+    }
+
+    #[test]
+    fn first_sample_after_a_reset_counts_at_once() {
+        let spacing = SignedDuration::from_secs(5);
+        let mut samples = Samples::default();
+        samples.add(at_second(0), spacing);
+        samples.add(at_second(5), spacing);
+
         samples.reset();
+
         assert_eq!(samples.add(at_second(6), spacing), 1);
     }
 
@@ -340,10 +349,9 @@ mod tests {
         assert_eq!(stuck_since, Some(20));
     }
 
-    /// `record_count` takes a time and the replicas that are left. `ends_soon` is true if, at the speed
-    /// between the last two counts, the rest would move within two poll intervals, here 4 s.
+    /// `record_count` takes a time and the replicas that are left. The last two counts give the speed.
     #[test]
-    fn ends_soon_when_few_replicas_are_left_or_they_move_fast() {
+    fn ends_soon_when_the_rest_would_move_within_two_poll_intervals() {
         let poll_interval = SignedDuration::from_secs(2);
         let mut watch = DrainWatch::default();
         assert!(!watch.ends_soon(poll_interval), "nothing was counted");
@@ -359,9 +367,17 @@ mod tests {
 
         watch.record_count(at_second(6), 80);
         assert!(!watch.ends_soon(poll_interval), "it came to a halt");
+    }
 
+    #[test]
+    fn ends_soon_when_few_replicas_are_left() {
+        let poll_interval = SignedDuration::from_secs(2);
+        let mut watch = DrainWatch::default();
+
+        watch.record_count(at_second(6), 80);
         watch.record_count(at_second(8), LAST_REPLICAS);
-        assert!(watch.ends_soon(poll_interval), "so few count as nearly done at any speed");
+
+        assert!(watch.ends_soon(poll_interval));
     }
 
     #[test]

@@ -157,22 +157,22 @@ mod tests {
     }
 
     #[test]
-    fn an_estimate_is_shown_only_when_there_is_one() {
-        let left = 5;
-        let total = 9;
+    fn progress_without_an_estimate_shows_only_the_counts() {
+        let per_minute = 0.0;
+        let eta = None;
+
+        assert_eq!(describe_replicas(5, 9, per_minute, eta), "5 of 9 replicas left");
+    }
+
+    #[test]
+    fn progress_shows_the_speed_and_the_estimate_only_while_replicas_are_left() {
         let per_minute = 12.4;
-
-        let no_speed = 0.0;
-        let no_eta = None;
-        assert_eq!(describe_replicas(left, total, no_speed, no_eta), "5 of 9 replicas left");
-
         let eta = Some(SignedDuration::from_secs(118));
+
         assert_eq!(
-            describe_replicas(left, total, per_minute, eta),
+            describe_replicas(5, 9, per_minute, eta),
             "5 of 9 replicas left, 12 a minute, about 2 min"
         );
-
-        // Once no replica is left, the speed and the estimate are dropped.
-        assert_eq!(describe_replicas(0, total, per_minute, eta), "0 of 9 replicas left");
+        assert_eq!(describe_replicas(0, 9, per_minute, eta), "0 of 9 replicas left");
     }
 }

@@ -472,26 +472,31 @@ mod tests {
         assert!(!are_balanced([10, 16, 11]), "16 is more than two ranges above the mean of 12.3");
     }
 
-    /// KWDB rounds its limits to whole numbers and moves nothing at these counts, so the step must not wait
-    /// for more.
+    /// For ranges, KWDB's allocator rounds the lower limit down and the upper limit up. It moves nothing
+    /// between them, so the step must not wait for more.
     #[test]
-    fn counts_within_the_allocators_limits_are_balanced() {
-        // At such small counts, 5 % of the mean is less than the minimum tolerance, so the minimum applies.
+    fn limits_for_range_counts_are_rounded_like_the_allocators() {
         let threshold = 0.05;
-
-        // The mean is 9.25 and the tolerance 2. The upper limit is always rounded up, so 7 to 12 pass.
         let ranges_are_balanced = |counts: [u64; 4]| {
             let round_lower_limit = f64::floor;
             super::are_near_mean(counts.into_iter(), threshold, super::RANGE_TOLERANCE, round_lower_limit)
         };
+
+        // The mean is 9.25, and the minimum tolerance of 2 exceeds 5 % of it. So 7 to 12 pass.
         assert!(ranges_are_balanced([10, 10, 10, 7]));
         assert!(!ranges_are_balanced([11, 10, 10, 6]));
+    }
 
-        // The mean is 15.25 and the tolerance 5, so 11 to 21 pass.
+    /// For leases, KWDB's allocator rounds both limits up.
+    #[test]
+    fn limits_for_lease_counts_are_rounded_like_the_allocators() {
+        let threshold = 0.05;
         let leases_are_balanced = |counts: [u64; 4]| {
             let round_lower_limit = f64::ceil;
             super::are_near_mean(counts.into_iter(), threshold, super::LEASE_TOLERANCE, round_lower_limit)
         };
+
+        // The mean is 15.25, and the minimum tolerance of 5 exceeds 5 % of it. So 11 to 21 pass.
         assert!(leases_are_balanced([21, 15, 14, 11]));
         assert!(!leases_are_balanced([17, 17, 17, 10]));
     }
