@@ -241,8 +241,11 @@ mod tests {
         ] {
             assert_eq!(parse(&format!("kwbase start {flag}")).stores().collect::<Vec<_>>(), ["/d"], "{flag}");
         }
+    }
 
-        // A store in memory has no path, and the second flag only begins like `--store`.
+    #[test]
+    fn store_in_memory_has_no_path() {
+        // The second flag only begins like `--store`, so its value is no store either.
         let without_path = parse("kwbase start --store=type=mem,size=1GiB --store-encryption=/d");
         assert_eq!(without_path.stores().count(), 0);
     }

@@ -210,9 +210,11 @@ mod tests {
  g; h>i # j
 k"#;
         assert_eq!(split(script), ["a", "b c", r#"d=e "f"#, "g", "h", "i", "k"]);
+    }
 
-        // A quote that is never closed is kept, because `systemctl show` prints arguments without their
-        // quotes.
+    /// `systemctl show` prints arguments without their quotes, so a lone one is part of a value.
+    #[test]
+    fn quote_that_is_never_closed_is_kept() {
         assert_eq!(split("--store=/it's --max-offset=1s"), ["--store=/it's", "--max-offset=1s"]);
     }
 

@@ -171,13 +171,16 @@ mod tests {
 
     /// The reason must not repeat a value, because that may be a secret.
     #[test]
-    fn an_invalid_value_is_unknown_and_is_not_quoted() {
+    fn invalid_value_makes_the_flags_unknown_without_being_quoted() {
         for flags in
             ["--max-offset=250", "--max-offset=", "--max-offset=secret", "--cluster-name=a=secret", "$secret"]
         {
             assert!(!parse(flags).why_unknown().unwrap().contains("secret"), "{flags}");
         }
-        // The flags are also unknown if the command is not `kwbase start`.
+    }
+
+    #[test]
+    fn flags_are_unknown_if_the_command_is_not_kwbase_start() {
         assert!(SharedFlags::parse(&["/opt/node.sh"]).known().is_none());
     }
 

@@ -48,11 +48,16 @@ services:
 
 const EMPTY_ENV_FILE: Option<&str> = Some("");
 
-/// The file mounts /data/kw as the store, and publishes port 26257 as 26258 and 8080 as 8081.
 #[test]
-fn paths_and_ports_are_those_of_the_machine() {
+fn installers_file_may_be_copied_to_a_new_host() {
+    assert_eq!(Compose::parse(INSTALLERS).check_may_be_copied(), Ok(()));
+}
+
+/// `INSTALLERS` is the Compose file of KWDB's installer. It mounts /data/kw as the store and
+/// /etc/kaiwudb/certs as the certificates, and publishes port 26257 as 26258 and 8080 as 8081.
+#[test]
+fn paths_and_ports_of_the_container_are_translated_to_those_of_the_machine() {
     let compose = Compose::parse(INSTALLERS);
-    assert_eq!(compose.check_may_be_copied(), Ok(()));
     assert_eq!(
         compose.mapping().command(&compose.command(&Environment::default(), EMPTY_ENV_FILE)).join(" "),
         "/kaiwudb/bin/kwbase start --certs-dir=/etc/kaiwudb/certs --listen-addr=0.0.0.0:26258 --advertise-addr=10.0.0.1:26258 \
@@ -74,6 +79,8 @@ fn single_dollar_reads_the_units_environment() {
     let unset_in_unit = "";
 
     assert_eq!(first_flag(INSTALLERS, set_in_unit, container_file), "--cache=2");
+
+    // The container's environment file is no fallback. The variable is empty, so the next flag comes first.
     assert_eq!(first_flag(INSTALLERS, unset_in_unit, container_file), "--certs-dir=/kaiwudb/certs");
 }
 
@@ -328,7 +335,7 @@ proptest! {
 }
 
 /// Returns the installer's file with two more mounts and two more keys.
-fn extended() -> String {
+fn with_extra_mounts_mem_limit_and_logging() -> String {
     let mounts = "
       - /dev:/dev
       - /a:/a
@@ -342,12 +349,12 @@ fn extended() -> String {
     INSTALLERS.replace("- /dev:/dev", mounts.trim_start()).replace("tty: true", keys.trim_start())
 }
 
-/// `extended()` is the installer's Compose file with further mounts in lines 22 and 23, and `logging:` in
-/// line 34. The refusal does not also name `driver: none`, which is nested below that.
+/// The installer's file gets two mounts in lines 22 and 23, and `logging:` in line 34. The nested line 35
+/// belongs to that setting, and is not named again.
 #[test]
-fn one_refusal_names_every_unsupported_line_without_its_children() {
+fn one_refusal_names_every_unsupported_setting_once() {
     assert_eq!(
-        Compose::parse(&extended()).check_may_be_copied().unwrap_err(),
+        Compose::parse(&with_extra_mounts_mem_limit_and_logging()).check_may_be_copied().unwrap_err(),
         format!(
             "{FILE}:22 has the mount '/a:/a', and line 23 has the mount '/b:/b', and line 34 has an unusual value of logging, \
              which is not copied as root; remove or rewrite each such line until the installation is done"
@@ -355,24 +362,28 @@ fn one_refusal_names_every_unsupported_line_without_its_children() {
     );
 }
 
-/// `settings` returns the values that a copy of a Compose file on another host would inherit. This compares
-/// those of the installer's file with those of edited files.
-#[test]
-fn settings_differ_in_everything_but_the_hosts_own_values() {
+/// Returns the keys of the settings in which `text` differs from the installer's file.
+fn differing_settings(text: &str) -> String {
     let original = Compose::parse(INSTALLERS).settings();
-    let differing_keys = |text: &str| {
-        let changed = Compose::parse(text).settings().into_iter();
-        Vec::from_iter(changed.filter(|(key, value)| original.get(key) != Some(value)).map(|(key, _)| key))
-            .join(" ")
-    };
+    let settings = Compose::parse(text).settings().into_iter();
+    let changed = settings.filter(|(key, value)| original.get(key) != Some(value));
+    Vec::from_iter(changed.map(|(key, _)| key)).join(" ")
+}
 
-    // Each host chooses its data directory and its port, so these are not compared.
-    assert_eq!(differing_keys(&INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300")), "");
+/// Each host chooses its own data directory and port.
+#[test]
+fn another_data_directory_or_port_is_no_difference_in_settings() {
+    let of_another_host = INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300");
 
-    // `extended` adds two mounts, and the keys `mem_limit` and `logging`.
-    assert_eq!(differing_keys(&extended()), "logging mem_limit volumes");
+    assert_eq!(differing_settings(&of_another_host), "");
+}
+
+#[test]
+fn added_or_changed_values_are_differences_in_settings() {
+    assert_eq!(differing_settings(&with_extra_mounts_mem_limit_and_logging()), "logging mem_limit volumes");
+
     // Change the restart policy, a variable, and the limit of CPUs below `deploy`.
-    let other =
+    let changed =
         INSTALLERS.replace("on-failure", "always").replace("/kaiwudb/lib", "/lib").replace("1.500", "2");
-    assert_eq!(differing_keys(&other), "deploy environment restart");
+    assert_eq!(differing_settings(&changed), "deploy environment restart");
 }
