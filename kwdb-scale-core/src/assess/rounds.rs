@@ -78,18 +78,19 @@ mod tests {
         Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() }
     }
 
+    /// A batch is the nodes that leave together. By default, all of them do.
     #[test]
     fn replacement_joins_all_hosts_in_the_first_round() {
         let replace = || Goal::Replace { nodes: Vec::new(), hosts: Vec::new() };
         let hosts = ["a", "b", "c"];
         let nodes = [1, 2, 3];
 
-        // A batch is the nodes that leave together. Each round is a pair: (hosts that join, nodes that
-        // leave).
+        // Each round is a pair: (hosts that join, nodes that leave).
         assert_eq!(round_sizes(replace(), DEFAULT_BATCH, &hosts, &nodes), [(3, 3)]);
         assert_eq!(round_sizes(replace(), batch_of(1), &hosts, &nodes), [(3, 1), (0, 1), (0, 1)]);
     }
 
+    /// In a one-by-one replacement, the default batch is a single node.
     #[test]
     fn one_by_one_replacement_joins_one_batch_of_hosts_in_each_round() {
         let hosts = ["a", "b", "c"];

@@ -372,6 +372,13 @@ mod tests {
     use super::*;
     use crate::sim::World;
 
+    fn leader_reports_caught_up_stores(range: &RangeRow, stores: [u32; 3]) -> RaftProgress {
+        let term = 1;
+        let commit = 9;
+        let matched = stores.map(|store| (StoreId(store), commit));
+        RaftProgress::new(range.range_id, term, commit, matched.into())
+    }
+
     /// Node 1 of three is to stop. A range was listed on stores 1 to 3, so its quorum then needs stores 2 and
     /// 3. But the replica on store 3 has since moved to store 4.
     #[tokio::test]
@@ -379,23 +386,18 @@ mod tests {
         let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
         let stopping = [NodeId(1)];
         let stores = LiveStores::new(&observation, &stopping);
-        let range = observation.ranges.known().unwrap().first().unwrap();
+        let listed = observation.ranges.known().unwrap().first().unwrap();
+        let mut range = PendingRange { range: listed, target: None, behind: Vec::new() };
 
-        let mut pending = PendingRange { range, target: None, behind: Vec::new() };
-
-        // The leader reports that stores 1, 2 and 4 have reached its commit index.
-        let term = 1;
-        let commit = 9;
-        let matched = [1, 2, 4].map(|store| (StoreId(store), commit));
-        let report = RaftProgress::new(range.range_id, term, commit, matched.into());
-        let has_quorum = pending.record(&report, &stores);
+        let report = leader_reports_caught_up_stores(listed, [1, 2, 4]);
+        let has_quorum = range.record(&report, &stores);
         assert!(!has_quorum, "of the listed stores, only store 2 would remain");
 
-        // `Lag` sorts the ranges without a quorum by the cause.
+        // `Lag` counts each range without a quorum under one of three causes.
         let mut lag = Lag::default();
-        lag.add(pending);
+        lag.add(range);
         assert_eq!(lag.moved, 1, "the range counts as moved");
-        assert_eq!(lag.leaderless.len(), 0);
+        assert_eq!(lag.leaderless.len(), 0, "the range has a leader");
         assert_eq!(lag.by_node.len(), 0, "no node lags");
     }
 }

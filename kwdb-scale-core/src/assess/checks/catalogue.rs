@@ -2086,14 +2086,11 @@ mod tests {
         }
     }
 
-    /// A resumed operation repeats some checks before it marks nodes as decommissioning.
+    /// An operation repeats some checks just before it marks nodes as decommissioning (`When::Mark`), for
+    /// example after a resume. An input is gathered then only if one of those checks needs it.
     #[test]
-    fn checks_after_a_resume_need_no_dry_run_of_the_stop_and_no_custom_findings() {
-        let after_a_resume = When::Mark;
-        let dry_run_of_the_stop = Input::StopTrial;
-        let findings_of_custom_checks = Input::Caller;
-
-        assert!(!dry_run_of_the_stop.is_needed(after_a_resume));
-        assert!(!findings_of_custom_checks.is_needed(after_a_resume));
+    fn repeated_checks_neither_rehearse_the_stop_nor_run_custom_checks() {
+        assert!(!Input::StopTrial.is_needed(When::Mark), "no check may need a dry run of stopping the nodes");
+        assert!(!Input::Caller.is_needed(When::Mark), "no check may need the findings of custom checks");
     }
 }
