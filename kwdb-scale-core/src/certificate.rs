@@ -342,9 +342,10 @@ mod tests {
 
     #[test]
     fn certificate_round_trips_through_json() {
-        let node = read("node.crt");
-
-        assert_eq!(node, serde_json::from_str(&serde_json::to_string(&node).unwrap()).unwrap());
+        for certificate in [read("node.crt"), rotated_ca_file()] {
+            let json = serde_json::to_string(&certificate).unwrap();
+            assert_eq!(certificate, serde_json::from_str(&json).unwrap());
+        }
     }
 
     #[test]
@@ -373,22 +374,27 @@ mod tests {
         assert!(!node.names_as_issuer(&node), "it is not self-signed");
     }
 
+    /// Reads a CA file as it is after a rotation: other-ca.crt comes first, and ca.crt second.
+    fn rotated_ca_file() -> Certificate {
+        Certificate::from_pem(&(read_pem("other-ca.crt") + &read_pem("ca.crt"))).unwrap()
+    }
+
     #[test]
     fn accepts_any_certificate_of_a_rotated_ca_file_as_issuer() {
-        let ours = read("ca.crt");
-        let other = read("other-ca.crt");
+        let issued_by_the_second_ca = read("node.crt");
 
-        let rotated = Certificate::from_pem(&(read_pem("other-ca.crt") + &read_pem("ca.crt"))).unwrap();
+        assert!(issued_by_the_second_ca.names_as_issuer(&rotated_ca_file()));
+    }
 
-        // The file has the fingerprint of its first certificate, but the second one issued node.crt.
-        assert_eq!(rotated.fingerprint, other.fingerprint);
-        assert!(rotated.is_or_has(&ours.fingerprint));
-        assert!(!ours.is_or_has(&other.fingerprint));
-        assert!(read("node.crt").names_as_issuer(&rotated));
+    #[test]
+    fn rotated_ca_file_matches_the_fingerprints_of_both_its_certificates() {
+        let rotated = rotated_ca_file();
+        let first = read("other-ca.crt");
+        let second = read("ca.crt");
 
-        // Both certificates survive serialization.
-        let json = serde_json::to_string(&rotated).unwrap();
-        assert_eq!(rotated, serde_json::from_str(&json).unwrap());
+        assert_eq!(rotated.fingerprint, first.fingerprint);
+        assert!(rotated.is_or_has(&second.fingerprint));
+        assert!(!second.is_or_has(&first.fingerprint), "a single certificate matches no other");
     }
 
     #[test]

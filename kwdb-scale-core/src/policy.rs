@@ -187,21 +187,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_compared_by_value_and_release() {
+    fn default_of_a_setting_depends_on_the_release() {
         let old_release = Some(Version::new(3, 1, 0));
         let new_release = Some(Version::new(3, 2, 0));
 
         for (name, old_default, new_default) in
             [(RECOVERY_RATE, "8.0 MiB", "16 MiB"), (TIME_BUDGET, "1m0s", "5m0s"), (SYNC_PERIOD, "10s", "0s")]
         {
-            // Each value is the default of its own release only.
             assert!(is_default(name, old_default, old_release), "{name}");
             assert!(is_default(name, new_default, new_release), "{name}");
             assert!(!is_default(name, new_default, old_release), "{name}");
             assert!(!is_default(name, old_default, new_release), "{name}");
         }
+    }
 
-        assert!(is_default(TIME_UNTIL_DEAD, "30m0s", old_release), "KWDB's spelling of 30 minutes");
-        assert!(!is_default(TIME_UNTIL_DEAD, "soon", old_release), "this is no duration");
+    #[test]
+    fn duration_is_compared_with_its_default_by_value() {
+        let release = Some(Version::new(3, 1, 0));
+
+        assert!(is_default(TIME_UNTIL_DEAD, "30m0s", release), "the default is 30 minutes");
+        assert!(!is_default(TIME_UNTIL_DEAD, "soon", release), "this is no duration");
     }
 }

@@ -498,6 +498,7 @@ mod tests {
 
         for (a, b) in [
             ("LocalHost:26257", "localhost:26257"),
+            // 26257 is the default port.
             ("db1", "DB1:26257"),
             ("[0:0::1]:1", "[::1]:1"),
             ("[::ffff:10.0.0.8]:1", "10.0.0.8:1"),
@@ -510,8 +511,11 @@ mod tests {
         {
             assert!(!same(a, b), "{a} {b}");
         }
+    }
 
-        assert_eq!(Address::new("LocalHost:1").to_string(), "LocalHost:1", "the spelling is kept");
+    #[test]
+    fn address_is_displayed_as_it_was_written() {
+        assert_eq!(Address::new("LocalHost:1").to_string(), "LocalHost:1");
     }
 
     #[test]

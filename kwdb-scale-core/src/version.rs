@@ -146,8 +146,11 @@ mod tests {
     fn an_unknown_version_gets_the_newest_capabilities() {
         let unknown_version = None;
         assert_eq!(Capabilities::of(unknown_version), Capabilities::of(Some(Version::NEWEST)));
+    }
 
-        // A known older release keeps its own values: the newest has 15 s here.
+    /// Liveness expires after 9 s in V3.1.0, and after 15 s in the newest release.
+    #[test]
+    fn older_release_keeps_its_own_liveness_expiry() {
         assert_eq!(Capabilities::of(Some(Version::new(3, 1, 0))).liveness_expiry_secs, 9);
     }
 }

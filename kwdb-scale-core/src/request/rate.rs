@@ -120,6 +120,10 @@ mod tests {
                 assert!(spelling.parse::<Rate>().is_ok(), "{text}: {error}");
             }
         }
-        assert_eq!(parse_size("800Mb"), Some(800_000_000), "a size is never in bits");
+    }
+
+    #[test]
+    fn size_unlike_a_rate_is_always_read_as_bytes() {
+        assert_eq!(parse_size("800Mb"), Some(800_000_000));
     }
 }

@@ -195,7 +195,7 @@ proptest! {
     }
 
     #[test]
-    fn parsing_an_arbitrary_value_never_panics(
+    fn junk_in_a_column_is_parsed_or_reported_with_the_columns_name(
         (query, rows) in any_query_with_rows(),
         now in time(),
         junk in ".{0,12}",
@@ -205,8 +205,8 @@ proptest! {
         let column = at.index(columns.len());
         cells[0][column] = Some(junk);
 
-        // Parsing may succeed. An error must name the damaged column, unless it is about the admin role or a
-        // NULL.
+        // The junk may be a valid value. It can then deny the admin role, or make a NULL in another column
+        // invalid.
         if let Err(error) = parse(&query, &gateway(), columns, &cells) {
             let names_the_column = error.to_string().contains(columns[column]);
             let is_about_other_column =
@@ -336,30 +336,32 @@ fn invalid_expiration_is_reported_with_the_expected_format() {
     );
 }
 
-#[test]
-fn null_or_negative_values_are_never_parsed_as_zero() {
+/// Parses an answer about store 2, whose only gauge is `ranges_unavailable`.
+fn store_2_with_unavailable_ranges(value: Option<String>) -> StoreRow {
     let columns = ["server_time", "present", "node_id", "store_id", "ranges_unavailable"];
-    let now = "2026-11-23 13:44:29+00:00";
-    let store_2_with = |ranges_unavailable: Option<String>| {
-        let present = "t";
-        let node_id = "1";
-        let store_id = "2";
-        let mut row = row_without_nulls(&[now, present, node_id, store_id]);
-        row.push(ranges_unavailable);
-        match parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows {
-            Rows::Stores(mut rows) => rows.remove(0),
-            other => panic!("{other:?}"),
-        }
-    };
+    let mut row = row_without_nulls(&["2026-11-23 13:44:29+00:00", "t", "1", "2"]);
+    row.push(value);
+    match parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows {
+        Rows::Stores(mut rows) => rows.remove(0),
+        other => panic!("{other:?}"),
+    }
+}
 
-    let null = store_2_with(NULL);
-    assert_eq!(null.ranges_unavailable, None);
-    assert_eq!(null.capacity, None, "the answer has no such column");
+#[test]
+fn null_or_missing_gauge_is_unknown_rather_than_zero() {
+    let store = store_2_with_unavailable_ranges(NULL);
 
-    // KWDB reported a negative gauge for a few seconds after a node was killed and restarted. The rest of the
-    // row is still used.
-    let negative = store_2_with(Some("-3".into()));
-    assert_eq!((negative.ranges_unavailable, negative.store_id), (None, StoreId(2)));
+    assert_eq!(store.ranges_unavailable, None);
+    assert_eq!(store.capacity, None, "the answer has no such column");
+}
+
+/// KWDB reported a negative gauge for a few seconds after a node was killed and restarted.
+#[test]
+fn negative_gauge_is_unknown_rather_than_zero() {
+    let store = store_2_with_unavailable_ranges(Some("-3".into()));
+
+    assert_eq!(store.ranges_unavailable, None);
+    assert_eq!(store.store_id, StoreId(2), "the rest of the row is still used");
 }
 
 #[test]

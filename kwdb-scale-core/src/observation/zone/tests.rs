@@ -56,8 +56,7 @@ fn zone<'a>(set: &'a ZoneSet, target: &str) -> &'a Zone {
     set.iter().find(|z| z.target == target).unwrap()
 }
 
-/// The recording is `kwdb_internal.zones` of a real cluster with 13 zones. It gives the factor 5 to the
-/// database `system` and to the table "T 1".
+/// The recording is `kwdb_internal.zones` of a real cluster with 13 zones.
 #[test]
 fn parses_every_recorded_zone() {
     let set = ZoneSet::build(&observed_zones());
@@ -69,8 +68,14 @@ fn parses_every_recorded_zone() {
         assert!(parsed.lease_preferences.known().is_some(), "{parsed:?}");
         assert_ne!(parsed.object, ZoneObject::Unknown);
     }
+}
 
-    // The table's own configuration has no factor, so it inherits that of DATABASE system.
+/// The recording sets the factor 5 on the database `system` and on the table "T 1", and none on the table
+/// `replication_stats`.
+#[test]
+fn table_has_its_own_replication_factor_or_else_that_of_its_database() {
+    let set = ZoneSet::build(&observed_zones());
+
     assert_eq!(zone(&set, "TABLE system.public.replication_stats").num_replicas, Fact::Known(5));
     assert_eq!(zone(&set, r#"TABLE "My DB".public."T 1""#).num_replicas, Fact::Known(5));
 }
