@@ -561,21 +561,16 @@ mod tests {
         }
 
         // Root's certificate differs between the two directories, so its fingerprint shows which one is used.
-        for (configured, given_user, expected, case) in [
-            (&missing, "root", &given, "the given credentials replace a missing directory"),
-            (&existing, "root", &existing, "an existing directory comes first"),
-            (&missing, "app", &missing, "another user's credentials replace nothing"),
-        ] {
+        let root_in = |directory: &std::path::Path| Secure::certs_dir(directory, "root").client_fingerprint();
+        let used_with = async |configured: &std::path::Path, given_user: &str| {
             let spec = ClusterSpec::secure("north", configured, [HostSpec::local("n1", "127.0.0.1:1")]);
             let builder = Cluster::builder(spec).directory(base.path());
             let cluster = builder.credentials(Secure::certs_dir(&given, given_user)).build().await.unwrap();
+            cluster.0.access.real().unwrap().rpc_credentials().unwrap().client_fingerprint()
+        };
 
-            let used = cluster.0.access.real().unwrap().rpc_credentials().unwrap();
-            assert_eq!(
-                used.client_fingerprint(),
-                Secure::certs_dir(expected, "root").client_fingerprint(),
-                "{case}"
-            );
-        }
+        assert_eq!(used_with(&existing, "root").await, root_in(&existing));
+        assert_eq!(used_with(&missing, "root").await, root_in(&given));
+        assert_eq!(used_with(&missing, "app").await, None, "another user's certificate must not be used");
     }
 }

@@ -116,36 +116,26 @@ pid_file = "/data/n1.pid"
     assert_eq!(draft(&[(1, "127.0.0.1:26257")], &commands, Hosts::Local).to_string(), expected);
 }
 
+/// Drafts the file for the remote hosts db1.example.com to db30.example.com. `flags_of` returns the start
+/// flags for a host's number.
+fn draft_of_30_hosts(flags_of: fn(u32) -> String) -> String {
+    let addresses: Vec<String> = (1..=30).map(|i| format!("db{i}.example.com:26257")).collect();
+    let nodes: Vec<(u32, &str)> = (1..).zip(addresses.iter().map(String::as_str)).collect();
+    let start = "/usr/local/kaiwudb/bin/kwbase start --insecure";
+    let commands = nodes.iter().map(|(i, address)| {
+        command(*i, &format!("{start} {} --advertise-addr={address} --join=db1:26257", flags_of(*i)))
+    });
+
+    draft(&nodes, &Vec::from_iter(commands), Hosts::Remote).to_string()
+}
+
 #[test]
 fn settings_that_most_hosts_share_become_defaults() {
-    let last = 30;
-    let with_larger_cache = 7;
-    let addresses: Vec<String> = (1..=last).map(|i| format!("db{i}.example.com:26257")).collect();
-    let nodes: Vec<(u32, &str)> = (1..).zip(addresses.iter().map(String::as_str)).collect();
-    let start = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --ts-store /ts --brpc-addr=:27257 --listen-addr=0.0.0.0:26257";
-    let cache_flag = |i: &u32| if *i == with_larger_cache { "--cache=2GiB" } else { "--cache=1GiB" };
-    let commands: Vec<StartCommand> = nodes
-        .iter()
-        .map(|(i, address)| {
-            command(*i, &format!("{start} {} --advertise-addr={address} --join=db1:26257", cache_flag(i)))
-        })
-        .collect();
-
-    let draft = draft(&nodes, &commands, Hosts::Remote);
-    let text = draft.to_string();
-
-    let host_section = |i: u32, more: &str| {
-        format!(
-            r#"
-[[host]]
-name = "db{i}"
-ssh = "db{i}.example.com"
-advertise_addr = "db{i}.example.com:26257"
-{more}"#
-        )
-    };
-    assert!(text.ends_with(&format!("{}{}", host_section(last - 1, ""), host_section(last, ""))), "{text}");
-    assert!(text.contains(&host_section(with_larger_cache, "cache = \"2GiB\"\n")), "{text}");
+    let text = draft_of_30_hosts(|host| {
+        let shared = "--store=/data --ts-store /ts --brpc-addr=:27257 --listen-addr=0.0.0.0:26257";
+        let cache = if host == 7 { "2GiB" } else { "1GiB" };
+        format!("{shared} --cache={cache}")
+    });
 
     let defaults = r#"[defaults]
 transport = "ssh"
@@ -156,6 +146,20 @@ brpc_addr = ":27257"
 cache = "1GiB"
 "#;
     assert!(text.contains(defaults), "{text}");
+
+    // A host lists only its name, its addresses, and the settings that differ from the defaults.
+    let host_section = |i: u32, more: &str| {
+        format!(
+            r#"
+[[host]]
+name = "db{i}"
+ssh = "db{i}.example.com"
+advertise_addr = "db{i}.example.com:26257"
+{more}"#
+        )
+    };
+    assert!(text.ends_with(&format!("{}{}", host_section(29, ""), host_section(30, ""))), "{text}");
+    assert!(text.contains(&host_section(7, "cache = \"2GiB\"\n")), "{text}");
 }
 
 /// Drafts three hosts. Node 1 has relative paths and a password, node 4 has the program path of KWDB's image,

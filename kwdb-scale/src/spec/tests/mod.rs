@@ -42,16 +42,18 @@ fn with_cluster_key(line: &str) -> String {
     MINIMAL.replace("[cluster]", &format!("[cluster]\n{line}"))
 }
 
-/// Both hosts are local and use the cluster's directory, until n2 gets its own directory or machine.
+/// `SECURE` has the host n1. By default, a host is on this machine, and uses the cluster's certificate
+/// directory.
 #[test]
 fn detects_hosts_that_share_a_certificate_directory() {
     let two_hosts = append(SECURE, &["[[host]]", r#"name = "n2""#, r#"listen_addr = "10.0.0.2:26257""#]);
     let config = parse(&two_hosts).unwrap();
     assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), Some(&HostName::new("n1")));
 
-    for own in [r#"certs_dir = "/c2""#, r#"transport = "ssh""#] {
-        let config = parse(&append(&two_hosts, &[own])).unwrap();
-        assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), None, "{own}");
+    // With a directory or a machine of its own, n2 shares nothing.
+    for key_of_n2 in [r#"certs_dir = "/c2""#, r#"transport = "ssh""#] {
+        let config = parse(&append(&two_hosts, &[key_of_n2])).unwrap();
+        assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), None, "{key_of_n2}");
     }
 }
 
@@ -65,14 +67,14 @@ fn local_ca_key_is_resolved_against_the_file() {
     assert_eq!(certificates.ca_crt, Path::new("/c/safe/ca.crt"));
 }
 
-/// A host that has the only copy of the CA's key must not be removed. The checks search the hosts for the
-/// key, unless `authority_elsewhere` tells them that none has it.
+/// A host with the only copy of the key of the certificate authority (CA) must not be removed. The checks
+/// verify where the key is, and do not rely on the path in the file.
 #[test]
 fn hosts_are_searched_for_the_ca_key_even_if_a_local_one_is_configured() {
     let config = parse(&append(SECURE, &["[certificates]", r#"ca_key = "safe/ca.key""#])).unwrap();
 
     let inventory = config.inventory();
-    assert!(!inventory.authority_elsewhere);
+    assert!(!inventory.authority_elsewhere, "the checks must not assume that no host has the key");
     assert_eq!(inventory.authority, None, "the file names no host as the holder of the key");
 }
 
@@ -220,13 +222,18 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
     }
 }
 
-/// `MINIMAL` has the local host n1, and is parsed as `/c/cluster.toml`.
+/// The file is `/c/cluster.toml`.
+#[test]
+fn ssh_config_path_is_resolved_against_the_file() {
+    let text = append(MINIMAL, &[r#"transport = "ssh""#, "[ssh]", r#"config = "ssh_config""#]);
+
+    assert_eq!(parse(&text).unwrap().ssh.config.as_deref(), Some(Path::new("/c/ssh_config")));
+}
+
+/// `MINIMAL` has the local host n1.
 #[test]
 fn resolves_transport_destination_and_sudo_of_each_host() {
     let ssh_hosts = r#"
-        [ssh]
-        config = "ssh_config"
-
         [[host]]
         name = "n2"
         listen_addr = "10.0.0.2:26257"
@@ -241,13 +248,12 @@ fn resolves_transport_destination_and_sudo_of_each_host() {
     "#;
     let config = parse(&format!("{MINIMAL}{ssh_hosts}")).unwrap();
 
-    assert_eq!(config.ssh.config.as_deref(), Some(Path::new("/c/ssh_config")));
     assert_eq!(config.reach[&HostName::new("n1")], Reach::Local { sudo: NO_SUDO });
 
     let ssh = |destination: &str, sudo| Reach::Ssh { destination: destination.to_owned(), sudo };
-    let sudo_to_kaiwudb = Some(Some("kaiwudb".to_owned()));
-    assert_eq!(config.reach[&HostName::new("n2")], ssh("ops@db2", sudo_to_kaiwudb));
-    assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", NO_SUDO));
+    let sudo_to = |user: &str| Some(Some(user.to_owned()));
+    assert_eq!(config.reach[&HostName::new("n2")], ssh("ops@db2", sudo_to("kaiwudb")));
+    assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", NO_SUDO), "the name is the default destination");
 }
 
 /// The keys are appended to the one `[[host]]` of `MINIMAL`.
