@@ -103,12 +103,10 @@ fn unreadable_certificates_on_all_members_are_only_a_note() {
     scene.assert_only_finding(scale_out(&[NEW_HOST]), Severity::Info, "host-untold", &["the cluster's CA"]);
 }
 
-#[test]
-fn a_node_may_have_a_separate_client_certificate() {
+fn new_host_with_server_only_node_crt_and_client_node_crt() -> Scene {
     let mut scene = Scene::secure();
     let dir = scene.certs_dir(NEW_HOST);
 
-    // With client.node.crt beside it, node.crt needs to be valid only for a server.
     for ending in ["crt", "key"] {
         let mut copy = dir.file(&format!("node.{ending}")).unwrap().clone();
         copy.name = format!("client.node.{ending}");
@@ -117,7 +115,18 @@ fn a_node_may_have_a_separate_client_certificate() {
     let server = certificate_of(dir, "node.crt");
     server.common_name = Some("db6.example".into());
     server.purposes = Some(vec![SERVER_AUTH.into()]);
+    scene
+}
+
+#[test]
+fn node_crt_may_be_only_for_a_server_if_there_is_a_separate_client_certificate() {
+    let scene = new_host_with_server_only_node_crt_and_client_node_crt();
     scene.assert_allows(scale_out(&[NEW_HOST]));
+}
+
+#[test]
+fn refuses_a_separate_client_certificate_with_a_wrong_name_or_without_a_key() {
+    let mut scene = new_host_with_server_only_node_crt_and_client_node_crt();
 
     // The certificate that a node uses as a client must have the common name `node`.
     certificate_of(scene.certs_dir(NEW_HOST), "client.node.crt").common_name = Some("other".into());
@@ -264,13 +273,15 @@ fn configured_key(sha256: Fact<Option<String>>) -> Option<AuthorityKey> {
 }
 
 #[test]
-fn reports_a_world_readable_ca_key() {
+fn warns_about_a_world_readable_ca_key_in_a_certificate_directory() {
     let mut scene = Scene::secure();
     scene.certs_dir(2).files.push(ca_key_with_mode(0o644));
     scene.assert_join_warns("ca-key-open", &["host h2: /etc/kaiwudb/certs/ca.key (mode 644)"]);
     scene.assert_only_finding(scale_in(&[5]), Severity::Warn, "ca-key-open", &["h2"]);
+}
 
-    // The permissions of the key at the configured location are checked too.
+#[test]
+fn warns_about_the_configured_ca_key_only_if_it_is_world_readable() {
     let mut scene = Scene::secure();
     let key_with_mode = |mode| {
         Some(AuthorityKey {
@@ -331,7 +342,7 @@ fn a_copy_of_the_ca_key_counts_on_the_control_host_but_not_on_an_uninspected_mac
 
 /// Host 5 has the CA's key, and may leave only if the file `ca.key` on host 1 is a copy of it.
 #[test]
-fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
+fn a_different_or_unreadable_file_is_no_copy_of_the_ca_key() {
     let mut scene = Scene::secure();
     scene.certs_dir(5).files.push(ca_key());
 
@@ -351,8 +362,17 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
         "ca-key-last",
         &["host h1", "it may not be read"],
     );
+}
 
+#[test]
+fn an_empty_file_does_not_count_as_a_ca_key() {
+    let mut scene = Scene::secure();
+    scene.certs_dir(5).files.push(ca_key());
+    scene.certs_dir(1).files.push(ca_key());
+    file_named(scene.certs_dir(1), "ca.key").sha256 = Some(Fact::unknown("it may not be read"));
     file_named(scene.certs_dir(1), "ca.key").size = 0;
+
+    // Host 5 has the only key, so it may not leave.
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
     assert!(!scene.assess(scale_in(&[1])).refused(), "host 1 may leave, because its empty file is no key");
 }
@@ -438,7 +458,8 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
     assert!(!scene.assess(scale_in(&[5])).refused(), "host 2 has a key");
 }
 
-/// The CA is inspected separately from the hosts, and that inspection may find the key too.
+/// The CA's key is not at its configured path on the leaving host 5. But it may be in another directory
+/// there, so the host must stay unless the separate inspection of the CA finds the key elsewhere.
 #[test]
 fn a_host_whose_configured_ca_key_is_missing_may_leave_if_the_ca_is_found_on_another_host() {
     let refusals_if_ca_is = |authority| {
@@ -448,9 +469,11 @@ fn a_host_whose_configured_ca_key_is_missing_may_leave_if_the_ca_is_found_on_ano
         refusals_with_ca(&scene, authority, request, "ca-key-last")
     };
 
-    assert_refusal(&refusals_if_ca_is(Fact::unknown("no such file")), Some("no such file"));
-    let ca_on_host_1 = inspected_ca();
-    assert_eq!(refusals_if_ca_is(Fact::Known(ca_on_host_1)), Vec::<String>::new());
+    let not_found = refusals_if_ca_is(Fact::unknown("no such file"));
+    assert_refusal(&not_found, Some("no such file"));
+
+    let found = refusals_if_ca_is(Fact::Known(valid_ca_on_host_1()));
+    assert_eq!(found, Vec::<String>::new());
 }
 
 /// KWDB's installer lists the cluster's machines in the file `NODE`. If only the leaving host has that file,
@@ -514,7 +537,7 @@ fn an_uninspected_host_may_leave_if_a_remaining_host_has_the_ca_key() {
 }
 
 /// The leaving host 5 cannot be inspected, so it could have the only copy of the CA's key. The configuration
-/// says that host 2 has the key, which is believed unless an inspection of host 2 finds none.
+/// says that host 2 has the key, which is believed even if it cannot be verified.
 #[test]
 fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_on_another_host() {
     let mut scene = with_host_5_uninspected(Scene::secure());
@@ -523,11 +546,18 @@ fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_on_another_ho
     scene.machine(2).authority_key = configured_key(Fact::unknown("it may not be read"));
     assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 
-    scene.machine(2).authority_key = None;
-    assert!(last_key_finding_if_5_leaves(&scene).is_some(), "host 2 was inspected, and has no key");
-
     scene.cluster.hosts.insert(host(2), Fact::unknown("nobody answers"));
     assert_eq!(last_key_finding_if_5_leaves(&scene), None);
+}
+
+/// The leaving host 5 cannot be inspected, so it could have the only copy of the CA's key.
+#[test]
+fn an_uninspected_host_may_not_leave_if_the_configured_ca_host_has_no_key() {
+    let mut scene = with_host_5_uninspected(Scene::secure());
+    scene.cluster.inventory.authority = Some(host(2));
+
+    scene.machine(2).authority_key = None;
+    assert!(last_key_finding_if_5_leaves(&scene).is_some(), "host 2 was inspected, and has no key");
 }
 
 #[test]
@@ -576,7 +606,7 @@ fn only_warns_that_the_uninspected_host_of_a_dead_node_may_hold_the_ca_key() {
 }
 
 /// Returns the facts of the CA that issued the scene's certificates, with a matching key on h1.
-fn inspected_ca() -> AuthorityFacts {
+fn valid_ca_on_host_1() -> AuthorityFacts {
     let own = cluster_ca_fingerprint();
     AuthorityFacts {
         place: "host h1".into(),
@@ -618,7 +648,7 @@ fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
     let scene = Scene::secure();
     let unknown_mode = None;
     for (mode, warning_count) in [(Some(0o644), 1), (Some(0o600), 0), (unknown_mode, 0)] {
-        let mut facts = inspected_ca();
+        let mut facts = valid_ca_on_host_1();
         facts.key_file =
             Some(AuthorityKeyFile { host: "operator".into(), path: "/safe/ca.key".into(), mode });
         let request = scene.cluster.request(scale_out(&[NEW_HOST]));
@@ -653,7 +683,7 @@ fn refuses_to_make_certificates_with_an_unusable_ca_key() {
 
     for (change, expected) in cases {
         for method in [Certificates::Issue, Certificates::Archive] {
-            let mut ca = inspected_ca();
+            let mut ca = valid_ca_on_host_1();
             change(&mut ca);
 
             assert_refusal(&refusals_to_make_certificates(ca, method), expected);
@@ -665,7 +695,7 @@ fn refuses_to_make_certificates_with_an_unusable_ca_key() {
 /// archive with the CA's key.
 #[test]
 fn the_ca_host_needs_kwbase_only_if_certificates_are_made_there() {
-    let mut ca = inspected_ca();
+    let mut ca = valid_ca_on_host_1();
     ca.build = Some(Fact::unknown("kwbase: the program is not there"));
 
     let on_ca_host = refusals_to_make_certificates(ca.clone(), Certificates::Issue);
@@ -688,7 +718,7 @@ fn refuses_to_issue_certificates_if_no_ca_is_configured() {
 #[test]
 fn only_a_repair_may_use_a_ca_that_expires_soon() {
     let severities = |scene: &Scene, goal, time_left: SignedDuration| {
-        let mut ca = inspected_ca();
+        let mut ca = valid_ca_on_host_1();
         ca.not_after = scene.cluster.now + time_left;
         let mut request = scene.cluster.request(goal);
         request.options.certificates = Certificates::Issue;
@@ -709,27 +739,10 @@ fn only_a_repair_may_use_a_ca_that_expires_soon() {
     assert_eq!(severities(&scene, repair, one_hour), [Severity::Refuse]);
 }
 
-/// Host 5 has or may have the CA's key, and may leave only if there is a copy. A key on the operator's
-/// machine counts if it is readable, matches its certificate, and is of the CA that the cluster trusts. Each
-/// case changes one fact about it, and has the expected refusal, if any.
-#[test]
-fn a_ca_key_on_the_operators_machine_counts_as_a_copy_only_if_verified() {
-    type Change = fn(&mut AuthorityFacts);
-    let cases: [(Change, Option<&str>); 7] = [
-        (|_| {}, ACCEPTED),
-        // A custom issuer, whose key is not in a file.
-        (|f| (f.key, f.key_file) = (None, None), ACCEPTED),
-        (|f| f.can_sign = Fact::Known(false), Some("cannot be read on the operator's machine")),
-        (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), Some("its key does not match its certificate")),
-        (|f| f.key = Some(Fact::unknown("the host has no openssl")), Some("the host has no openssl")),
-        // Another CA than the one that host h1 trusts.
-        (|f| f.fingerprint = "ee".repeat(32), Some("host h1 trusts")),
-        (
-            |f| f.trusted = [("host h1".to_owned(), Fact::unknown("no route"))].into(),
-            Some("host h1: no route"),
-        ),
-    ];
-
+/// Asserts the result of removing host 5, which has or may have the CA's key. The operator's machine has a
+/// valid CA, to which `change` is applied.
+#[track_caller]
+fn assert_removal_of_5_with_operators_ca(change: fn(&mut AuthorityFacts), expected_refusal: Option<&str>) {
     let mut has_key = Scene::secure();
     has_key.certs_dir(5).files.push(ca_key());
     let may_have_key = with_host_5_uninspected(Scene::secure());
@@ -738,46 +751,82 @@ fn a_ca_key_on_the_operators_machine_counts_as_a_copy_only_if_verified() {
         // The caller's claim that the key is elsewhere must not replace the verification.
         scene.cluster.inventory.authority_elsewhere = true;
 
-        for (change, words) in cases {
-            let mut facts = inspected_ca();
-            facts.place = "the operator's machine".into();
-            facts.key_file =
-                Some(AuthorityKeyFile { host: "kwscale".into(), path: "/safe/ca.key".into(), mode: None });
-            change(&mut facts);
+        let mut facts = valid_ca_on_host_1();
+        facts.place = "the operator's machine".into();
+        facts.key_file =
+            Some(AuthorityKeyFile { host: "kwscale".into(), path: "/safe/ca.key".into(), mode: None });
+        change(&mut facts);
 
-            let request = scene.cluster.request(scale_in(&[5]));
-            let found = refusals_with_ca(&scene, Fact::Known(facts), request, "ca-key-last");
-            assert_refusal(&found, words);
-        }
+        let request = scene.cluster.request(scale_in(&[5]));
+        let found = refusals_with_ca(&scene, Fact::Known(facts), request, "ca-key-last");
+        assert_refusal(&found, expected_refusal);
     }
 }
 
-/// The leaving host 5 has the only known key, in `/etc/kaiwudb/certs/ca.key`. `kwscale` stands for the
-/// operator's machine.
+/// Host 5 has or may have the CA's key, and may leave only if there is a copy.
 #[test]
-fn a_ca_that_is_unknown_or_may_be_on_the_leaving_host_is_no_copy_of_the_key() {
+fn a_verified_ca_key_on_the_operators_machine_counts_as_a_copy() {
+    let unchanged = |_: &mut AuthorityFacts| {};
+    assert_removal_of_5_with_operators_ca(unchanged, ACCEPTED);
+
+    let custom_issuer_without_key_file = |ca: &mut AuthorityFacts| {
+        ca.key = None;
+        ca.key_file = None;
+    };
+    assert_removal_of_5_with_operators_ca(custom_issuer_without_key_file, ACCEPTED);
+}
+
+/// Host 5 has or may have the CA's key, and may leave only if there is a copy. The operator's key must be
+/// readable, match its certificate, and be of the CA that the cluster trusts. Each case spoils one of these
+/// facts, and has the words of the refusal.
+#[test]
+fn an_unverified_ca_key_on_the_operators_machine_is_no_copy() {
+    type Change = fn(&mut AuthorityFacts);
+    let cases: [(Change, &str); 5] = [
+        (|ca| ca.can_sign = Fact::Known(false), "cannot be read on the operator's machine"),
+        (|ca| ca.key = Some(Fact::Known(KeyMatch::Differs)), "its key does not match its certificate"),
+        (|ca| ca.key = Some(Fact::unknown("the host has no openssl")), "the host has no openssl"),
+        // Another CA than the one that host h1 trusts.
+        (|ca| ca.fingerprint = "ee".repeat(32), "host h1 trusts"),
+        (|ca| ca.trusted = [("host h1".to_owned(), Fact::unknown("no route"))].into(), "host h1: no route"),
+    ];
+
+    for (change, words) in cases {
+        assert_removal_of_5_with_operators_ca(change, Some(words));
+    }
+}
+
+#[test]
+fn the_host_with_the_only_ca_key_may_not_leave_if_the_inspection_of_the_ca_fails() {
     let mut scene = Scene::secure();
     scene.certs_dir(5).files.push(ca_key());
-    let request = || scene.cluster.request(scale_in(&[5]));
-    let found = refusals_with_ca(&scene, Fact::unknown("no such file"), request(), "ca-key-last");
+    let request = scene.cluster.request(scale_in(&[5]));
+    let found = refusals_with_ca(&scene, Fact::unknown("no such file"), request, "ca-key-last");
     assert_refusal(&found, Some("no such file"));
+}
 
-    // The CA's key file is on the leaving host, or may be the same file as that host's key.
+/// The leaving host 5 has the CA's key in `/etc/kaiwudb/certs/ca.key`. The same path on the operator's
+/// machine is no proof of a copy, because that machine may be host 5.
+#[test]
+fn the_cas_key_file_is_no_copy_if_it_is_or_may_be_on_the_leaving_host() {
+    let mut scene = Scene::secure();
+    scene.certs_dir(5).files.push(ca_key());
+    let operators_machine = "kwscale".into();
+
     for (holder, path, words) in [
         (host(5), "/root/ca/ca.key", "is on host h5, which leaves"),
-        ("kwscale".into(), "/etc/kaiwudb/certs/ca.key", "may be the same file"),
+        (operators_machine, "/etc/kaiwudb/certs/ca.key", "may be the same file"),
     ] {
-        let mut facts = inspected_ca();
+        let mut facts = valid_ca_on_host_1();
         facts.key_file = Some(AuthorityKeyFile { host: holder, path: path.into(), mode: None });
-        let found = refusals_with_ca(&scene, Fact::Known(facts), request(), "ca-key-last");
+        let request = scene.cluster.request(scale_in(&[5]));
+        let found = refusals_with_ca(&scene, Fact::Known(facts), request, "ca-key-last");
         assert_refusal(&found, Some(words));
     }
 }
 
 #[test]
-fn warns_about_an_unusable_root_client_certificate() {
-    // Each case has a part of the warning. A wrong issuer reads "FILE was not issued by the CA of CA_FILE
-    // there, but by ISSUER".
+fn an_unusable_root_client_certificate_causes_exactly_one_warning() {
     type Change = fn(&mut CertificateDirectory);
     let cases: [(Change, &str); 4] = [
         (|dir| certificate_of(dir, "client.root.crt").issuer = "CN=Else".into(), "but by CN=Else"),
@@ -797,15 +846,15 @@ fn warns_about_an_unusable_root_client_certificate() {
                 dir.files.push(other);
                 certificate_of(dir, "ca-client.crt").subject = "CN=Clients".into();
             },
-            "by the CA of ca-client.crt there",
+            "not issued by the CA of ca-client.crt there",
         ),
     ];
 
     for (change, words) in cases {
         let mut scene = Scene::secure();
         change(scene.certs_dir(NEW_HOST));
-        let file_to_provide = "client.root.key of the cluster's CA";
-        scene.assert_join_warns("host-credentials", &["h6", words, file_to_provide]);
+        let part_of_cure = "client.root.key of the cluster's CA";
+        scene.assert_join_warns("host-credentials", &["h6", words, part_of_cure]);
 
         // There must be no second warning that the certificate expires soon.
         let found = scene.assess(scale_out(&[NEW_HOST]));
@@ -823,7 +872,7 @@ fn repair_warns_to_keep_the_machine_of_the_ca_on() {
         let mut request = scene.cluster.request(goal);
         request.options.certificates = method;
 
-        let authority = Fact::Known(inspected_ca());
+        let authority = Fact::Known(valid_ca_on_host_1());
         assess_with_ca(&scene, authority, &request).verdicts().contains_key("gone-needed")
     };
 

@@ -121,9 +121,15 @@ fn reports_a_disk_mounted_at_tsdb_inside_a_store_as_unmeasured() {
     let mut scene = five_members_with_a_time_series_range();
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
     assert!(unmeasured_disks(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
+}
 
-    // A deeper mount is no separate disk: V2.2 mounts its compressed segments there.
+/// A store keeps its time-series data in `tsdb`. V2.2 mounts compressed segments below that, which are no
+/// separate disks.
+#[test]
+fn a_mount_below_tsdb_is_not_reported_as_an_unmeasured_disk() {
+    let mut scene = five_members_with_a_time_series_range();
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
+    // Host 4 is unreachable only so that there is a list of unmeasured disks.
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
     assert!(!unmeasured_disks(&scene).unwrap().contains("host h3"), "only host h4 must be listed");
 }
@@ -275,23 +281,29 @@ fn stores_of_100_gib_using(used: &[u64]) -> Scene {
     scene
 }
 
-#[test]
-fn relational_data_must_fit_into_the_stores_that_can_take_it() {
-    // Node 1, the first in each list, leaves. The check warns if an even share of its data would fill a store
-    // above 92.5 GiB, and refuses if the data does not fit below 95 GiB at all.
-    let severity_for =
-        |used: &[u64]| severity_of_check(&stores_of_100_gib_using(used), scale_in(&[1]), "disk-projected");
+/// Returns the severity of `disk-projected` for a scale-in of node 1.
+fn severity_if_stores_use(gib: &[u64]) -> Option<Severity> {
+    severity_of_check(&stores_of_100_gib_using(gib), scale_in(&[1]), "disk-projected")
+}
 
+/// The leaving node 1 is the first in each list. The check warns if an even share of its data would fill a
+/// store above 92.5 GiB, and refuses if the data does not fit below 95 GiB at all.
+#[test]
+fn with_four_members_each_store_needs_room_for_its_share_of_relational_data() {
     // With four members and three replicas, only one node lacks a given range and can take it. So each of the
     // other three must receive 20 GiB, and node 2 grows to 80, 94 or 96 GiB.
-    assert_eq!(severity_for(&[60, 60, 60, 60]), None);
-    assert_eq!(severity_for(&[60, 74, 60, 60]), Some(Severity::Warn));
-    assert_eq!(severity_for(&[60, 76, 10, 10]), Some(Severity::Refuse));
+    assert_eq!(severity_if_stores_use(&[60, 60, 60, 60]), None);
+    assert_eq!(severity_if_stores_use(&[60, 74, 60, 60]), Some(Severity::Warn));
+    assert_eq!(severity_if_stores_use(&[60, 76, 10, 10]), Some(Severity::Refuse));
+}
 
-    // With five members, two nodes can take each range, so others can take the share of the full node 2.
-    assert_eq!(severity_for(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
+/// The leaving node 1 is the first in each list. A store may be filled to 95 GiB.
+#[test]
+fn with_five_members_other_stores_can_take_the_share_of_a_full_one() {
+    // Two nodes lack each range and can take it, so the full node 2 causes only a warning.
+    assert_eq!(severity_if_stores_use(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
     // The other four have room for only 4 × 15 of the 80 GiB.
-    assert_eq!(severity_for(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
+    assert_eq!(severity_if_stores_use(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
 }
 
 #[test]
@@ -389,13 +401,18 @@ fn scene_with_store_4_above_the_time_series_limit() -> Scene {
     scene
 }
 
+/// Node 4 has no separate time-series disk, and its store is too full to receive time-series data.
 #[test]
 fn the_time_series_limit_does_not_apply_to_a_store_that_receives_no_such_data() {
     let mut scene = scene_with_store_4_above_the_time_series_limit();
     assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "the cluster has no time-series data");
 
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    assert_eq!(refusals(&scene, replace(&[5], &[NEW_HOST])), [""; 0], "the new node takes it");
+    assert_eq!(
+        refusals(&scene, replace(&[5], &[NEW_HOST])),
+        [""; 0],
+        "the data goes to the new node, not to node 4"
+    );
 }
 
 /// No node has a separate time-series disk. KWDB reports 940 GiB in the store of node 4. With a quarter of
@@ -456,6 +473,7 @@ fn the_hosts_usage_is_ignored_for_a_time_series_directory_inside_the_store() {
     time_series.directory = "/data/n4/ts".into();
 
     scene.assert_allows(scale_in(&[5]));
+    // KWDB's figures also tell how much data moves if node 4 itself leaves.
     assert!(scene.assess(scale_in(&[4])).findings.iter().all(|f| f.check != "ts-disk-unknown"));
 }
 
@@ -484,29 +502,38 @@ fn a_large_time_series_disk_does_not_hide_a_full_store() {
     with_free_gib_on_node_4(90).assert_join_has_no_warning();
 }
 
+/// Returns the refusals of a scale-in of node 5. `used` has the GiB in use on the disks of nodes 1 to 5.
+fn refusal_if_sharing(on_one_machine: &[u32], used: [u64; 5]) -> String {
+    let mut scene = ts_disks_of_1000_gib_using(used);
+    // Nodes with the same IP address are on one machine.
+    for node in on_one_machine {
+        let at = Address::new(format!("10.0.0.9:{node}"));
+        scene.cluster.node_row(*node).address = Some(at.clone());
+        scene.cluster.inventory.hosts.get_mut(&host(*node)).unwrap().address = at;
+    }
+    refusals(&scene, scale_in(&[5])).concat()
+}
+
+/// The lists have the nodes that share a disk, and the GiB in use on the disks of nodes 1 to 5. Node 5
+/// leaves, and a disk may be filled to 925 GiB.
 #[test]
 fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
-    // Node 5 leaves. `used` has the GiB in use on the disks of nodes 1 to 5, which may be filled to 925 GiB.
-    let refusal_if_sharing = |on_one_machine: &[u32], used: [u64; 5]| {
-        let mut scene = ts_disks_of_1000_gib_using(used);
-        // Nodes with the same IP address are on one machine.
-        for node in on_one_machine {
-            let at = Address::new(format!("10.0.0.9:{node}"));
-            scene.cluster.node_row(*node).address = Some(at.clone());
-            scene.cluster.inventory.hosts.get_mut(&host(*node)).unwrap().address = at;
-        }
-        refusals(&scene, scale_in(&[5])).concat()
-    };
-
     // Each remaining node receives a quarter of 400 GiB.
     assert_eq!(refusal_if_sharing(&[], [0, 0, 800, 800, 400]), "");
 
     // The shared disk receives the shares of both nodes, and would hold 1000 GiB.
     let twice = refusal_if_sharing(&[3, 4], [0, 0, 800, 800, 400]);
     assert!(twice.contains("(host h4, /ts)") && twice.contains("(75.0 GiB) are missing"), "{twice}");
+}
 
-    // Nodes 4 and 5 report the same 800 GiB, so only 400 GiB move.
-    assert_eq!(refusal_if_sharing(&[4, 5], [0, 0, 0, 800, 800]), "", "only half of it is the leaving node's");
+/// Node 5 leaves, and 400 of the 800 GiB count as its own. Node 4 receives a quarter of those, so the disk
+/// stays below its limit of 925 GiB.
+#[test]
+fn only_half_of_a_shared_disks_data_moves_if_one_of_its_two_nodes_leaves() {
+    let on_one_machine = [4, 5];
+    let used_gib_by_node = [0, 0, 0, 800, 800];
+
+    assert_eq!(refusal_if_sharing(&on_one_machine, used_gib_by_node), "");
 }
 
 #[test]
@@ -579,10 +606,11 @@ fn six_members_in(locality: impl Fn(u32) -> String) -> Scene {
     scene
 }
 
+/// KWDB keeps one replica of a range in each of three zones, so node 3 receives all data of node 6. Each has
+/// 600 GiB, and the sum is 275 GiB above the limit of 925 GiB.
 #[test]
 fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
-    // Only node 3 shares the zone of node 6. Each has 600 GiB, so the sum is 275 GiB above the limit of 925
-    // GiB.
+    // With each of these localities, nodes 3 and 6 form zone 0.
     let zoned: [fn(u32) -> String; 3] = [
         |node| format!("zone={}", node % 3),
         |node| format!("region=north,zone={}", node % 3),
@@ -595,8 +623,11 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
             "{refusal}"
         );
     }
+}
 
-    // If all localities differ, or all are the same, several members share the data.
+/// Each member has 600 GiB, and a limit of 925 GiB. So none could take all data of node 6.
+#[test]
+fn several_members_share_the_data_of_a_leaving_node_if_all_localities_differ_or_are_equal() {
     let without_zones: [fn(u32) -> String; 2] =
         [|node| format!("region=NODE{node}"), |_| "zone=a".to_owned()];
     for locality in without_zones {
@@ -673,7 +704,7 @@ fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would
 /// that: 1200 GiB for its time-series disk of 1000 GiB, and 2000 GiB for its store of 1500 GiB.
 #[test]
 fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
-    let severities_if_joining = |zone: &str| {
+    let severity_if_joining = |zone: &str, check: &str| {
         let mut scene = six_members_in(|node| format!("zone={}", node % 2));
         add_ts_disk_using_gib(&mut scene, 7, "/ts", 0);
         scene.cluster.host_mut(7).placement.get_or_insert_default().locality = zone.into();
@@ -681,11 +712,15 @@ fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
             report_store(&mut scene, node, StoreGib { capacity: 4000, available: 3000, used: 1000 });
         }
         scene.machine(7).file_systems[0].space = root_disk(DiskGib { size: 1500, free: 1500 });
-        ["ts-disk-full", "disk-of-new-host"].map(|check| severity_of_check(&scene, scale_out(&[7]), check))
+        severity_of_check(&scene, scale_out(&[7]), check)
     };
 
-    assert_eq!(severities_if_joining("zone=2"), [Some(Severity::Refuse), Some(Severity::Warn)]);
-    assert_eq!(severities_if_joining("zone=1"), [None, None]);
+    assert_eq!(severity_if_joining("zone=2", "ts-disk-full"), Some(Severity::Refuse));
+    assert_eq!(severity_if_joining("zone=2", "disk-of-new-host"), Some(Severity::Warn));
+
+    // In zone 1, the host shares the data with three members.
+    assert_eq!(severity_if_joining("zone=1", "ts-disk-full"), None);
+    assert_eq!(severity_if_joining("zone=1", "disk-of-new-host"), None);
 }
 
 #[test]
@@ -702,6 +737,7 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
     scene.assert_join_warns("host-disk-mounted", &["store /data/n6 of host h6 is on the root file system"]);
 }
 
+/// Time-series files stay on a disk until a vacuum, even if their range has moved to the new node.
 #[test]
 fn forecast_of_a_scale_out_shows_falling_disk_usage_only_for_relational_data() {
     let five_members_with = |kind| {

@@ -52,10 +52,15 @@ fn no_store() -> StoreFacts {
     StoreFacts::new(STORE, Fact::Known(StoreContent::Absent))
 }
 
-/// Returns a store that was renamed with this suffix, which has the form `node-ID-NUMBER`.
-fn store_moved_aside(suffix: &str) -> StoreFacts {
+struct OldStore {
+    node: u32,
+    /// Tells several old stores of one node apart.
+    number: u32,
+}
+
+fn store_moved_aside(OldStore { node, number }: OldStore) -> StoreFacts {
     let mut store = no_store();
-    store.asides = vec![format!("{STORE}.{suffix}")];
+    store.asides = vec![format!("{STORE}.node-{node}-{number}")];
     store
 }
 
@@ -65,11 +70,10 @@ fn a_machine_with_the_wanted_ip_is_believed_without_a_store() {
     assert_eq!(judge(Answer { wanted: NODE_4, ip: IP_OF_NODE_4, store: no_store() }), Verdict::Believed);
 }
 
+/// An old store counts too: when it is moved aside, its new name has its node's id.
 #[test]
 fn a_machine_behind_nat_is_believed_if_it_has_the_wanted_nodes_store() {
-    let second_old_store_of_node_4 = store_moved_aside("node-4-2");
-
-    for store in [store_last_used_by(NODE_4), second_old_store_of_node_4] {
+    for store in [store_last_used_by(NODE_4), store_moved_aside(OldStore { node: 4, number: 2 })] {
         assert_eq!(judge(Answer { wanted: NODE_4, ip: IP_OF_NO_NODE, store }), Verdict::Believed);
     }
 }
@@ -108,10 +112,10 @@ fn another_members_machine_is_recognized_by_its_ip_or_its_store() {
 
 #[test]
 fn a_machine_without_the_ip_or_the_current_store_of_any_member_is_unrelated() {
-    let fourth_old_store_of_node_3 = store_moved_aside("node-3-4");
+    let old_store_of_node_3 = store_moved_aside(OldStore { node: 3, number: 4 });
     let store_of_another_cluster = store_last_used_by("10.9.0.1:26257");
 
-    for store in [no_store(), fourth_old_store_of_node_3, store_of_another_cluster] {
+    for store in [no_store(), old_store_of_node_3, store_of_another_cluster] {
         let answer = Answer { wanted: NODE_4, ip: IP_OF_NO_NODE, store: store.clone() };
         assert_eq!(judge(answer), Verdict::Unrelated, "{store:?}");
     }

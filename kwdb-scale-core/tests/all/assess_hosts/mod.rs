@@ -205,17 +205,22 @@ fn new_host_installed_with(change: impl FnOnce(&mut Installed)) -> Scene {
     scene
 }
 
-/// KWDB's installer leaves a file on the new host that says how it installed KWDB. That must fit the cluster,
-/// which is multi-replica and insecure, and runs commands outside containers.
+/// KWDB's installer records the start mode in line 2 of its file `MODE`.
 #[test]
-fn reports_an_installation_with_another_mode_security_or_method() {
-    // The messages name lines of that file.
+fn refuses_a_single_replica_installation_in_a_multi_replica_cluster() {
     let single = new_host_installed_with(|i| i.start_mode = StartMode::SingleReplica);
     single.assert_join_refused("host-mode", &["h6", "start-single-replica", "line 2"]);
+}
 
+/// KWDB's installer records the security mode in line 8 of its file `MODE`.
+#[test]
+fn refuses_a_secure_installation_in_an_insecure_cluster() {
     let secure = new_host_installed_with(|i| i.security = "tls".into());
     secure.assert_join_refused("host-mode", &["h6", "installed secure", "line 8: tls"]);
+}
 
+#[test]
+fn warns_about_an_installation_in_a_container_if_commands_run_outside_it() {
     let in_container = new_host_installed_with(|i| i.method = InstallMethod::Container);
     in_container.assert_join_warns("host-installed", &["in a container", "outside"]);
 }
@@ -259,17 +264,22 @@ fn refuses_a_new_host_that_already_runs_kwdb() {
     scene.assert_join_refused("host-not-running", &["h6", "process 4711", STORE]);
 
     // A process with a different store belongs to another host that shares the machine.
-    let other = vec![process("/data/other")];
-    scene.machine(NEW_HOST).processes = Fact::Known(other.clone());
+    scene.machine(NEW_HOST).processes = Fact::Known(vec![process("/data/other")]);
     scene.assert_allows(scale_out(&[NEW_HOST]));
+}
 
-    // An active unit is refused, unless its main process is the other host's node.
+#[test]
+fn refuses_a_new_host_with_an_active_unit_unless_that_runs_another_node_on_the_machine() {
+    let mut scene = Scene::five_members();
+    let other_node = process("/data/other");
+    scene.machine(NEW_HOST).processes = Fact::Known(vec![other_node.clone()]);
+
     let unrelated_pid = 9;
     let active = active_unit(unrelated_pid);
     scene.machine(NEW_HOST).unit = Fact::Known(Some(active.clone()));
     scene.assert_join_refused("host-not-running", &["kaiwudb.service is active"]);
 
-    scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { main_pid: Some(other[0].pid), ..active }));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { main_pid: Some(other_node.pid), ..active }));
     scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
@@ -578,7 +588,7 @@ fn remove_certificates_of_new_host(scene: &mut Scene) {
 }
 
 #[track_caller]
-fn assert_request_for_archive_is_refused(scene: &Scene, reason: &str) {
+fn assert_refused_if_certificates_are_requested_from_archive(scene: &Scene, reason: &str) {
     let refusals = refusals_if_archive_is_requested(scene);
     assert_refusal(&refusals, Some(reason));
     assert_contains_all(&refusals[0], &["script-join", "move it away"]);
@@ -586,7 +596,7 @@ fn assert_request_for_archive_is_refused(scene: &Scene, reason: &str) {
 
 /// Asserts that the new host's archive does not make up for missing certificates.
 #[track_caller]
-fn assert_join_is_refused_without_certificates(mut scene: Scene) {
+fn assert_refused_if_host_has_no_certificates(mut scene: Scene) {
     remove_certificates_of_new_host(&mut scene);
     let assessment = scene.assess(scale_out(&[NEW_HOST]));
     assert!(assessment.refusals().any(|f| f.check == "host-certificates"), "{:#?}", assessment.findings);
@@ -603,18 +613,21 @@ fn accepts_a_certificate_archive_of_the_clusters_ca() {
     scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
-/// The archive is the one from which `deploy.sh join` makes the new host's certificates.
+/// `deploy.sh join` makes the new host's certificates from an archive on that host. A damaged one is refused
+/// whether or not the request asks for such certificates.
 #[test]
 fn refuses_a_damaged_certificate_archive() {
     let scene =
         scene_with_archive(|s| s.archive_fault = Some("/opt/k/kaiwudb_certs.tar.gz is damaged".into()));
 
-    scene.assert_join_refused("script-join", &["h6", "is damaged", "certificates from the CA archive"]);
-    assert_request_for_archive_is_refused(&scene, "is damaged");
-    assert_join_is_refused_without_certificates(scene);
+    let part_of_cure = "certificates from the CA archive";
+    scene.assert_join_refused("script-join", &["h6", "is damaged", part_of_cure]);
+    assert_refused_if_certificates_are_requested_from_archive(&scene, "is damaged");
+    assert_refused_if_host_has_no_certificates(scene);
 }
 
-/// The archive is the one from which `deploy.sh join` makes the new host's certificates.
+/// `deploy.sh join` makes the new host's certificates from an archive on that host. One of another CA is
+/// refused whether or not the request asks for such certificates.
 #[test]
 fn refuses_a_certificate_archive_of_another_ca() {
     let other_fingerprint = "ee".repeat(32);
@@ -623,19 +636,18 @@ fn refuses_a_certificate_archive_of_another_ca() {
     // Messages shorten the SHA-256 fingerprint. Any of the hosts h1 to h6 may be named for comparison.
     let another_ca = "to another CA (eeeeeeeeeeeeeeee)";
     let differs_from_a_host = format!("{another_ca} than on host h");
-    scene.assert_join_refused(
-        "script-join",
-        &["h6", differs_from_a_host.as_str(), "certificates from the CA archive"],
+    let part_of_cure = "certificates from the CA archive";
+    scene.assert_join_refused("script-join", &["h6", differs_from_a_host.as_str(), part_of_cure]);
+    assert_refused_if_certificates_are_requested_from_archive(
+        &scene,
+        &format!("{another_ca} than the cluster's"),
     );
-    assert_request_for_archive_is_refused(&scene, &format!("{another_ca} than the cluster's"));
-    assert_join_is_refused_without_certificates(scene);
+    assert_refused_if_host_has_no_certificates(scene);
 }
 
-/// The new host has the archive from which `deploy.sh join` makes certificates, but the CA in it cannot be
-/// read. That is only a note if the host has valid certificates, and a refusal if they must be made from the
-/// archive. Both messages give the reason, `no tar`.
+/// `deploy.sh join` makes the new host's certificates from an archive on that host.
 #[test]
-fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
+fn an_unreadable_certificate_archive_is_only_a_note_if_the_host_has_certificates() {
     let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::unknown("no tar")));
 
     scene.assert_allows(scale_out(&[NEW_HOST]));
@@ -645,9 +657,15 @@ fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
         "host-untold",
         &["archive of certificates holds: no tar"],
     );
+}
 
-    assert_request_for_archive_is_refused(&scene, "is the cluster's is unknown: no tar");
-    assert_join_is_refused_without_certificates(scene);
+/// Without `tar` on the new host, it is unknown whether the CA in the archive is the cluster's.
+#[test]
+fn refuses_an_unreadable_certificate_archive_if_certificates_must_be_made_from_it() {
+    let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::unknown("no tar")));
+
+    assert_refused_if_certificates_are_requested_from_archive(&scene, "is the cluster's is unknown: no tar");
+    assert_refused_if_host_has_no_certificates(scene);
 }
 
 #[test]
@@ -730,8 +748,11 @@ fn warns_about_leftover_certificate_files() {
     let mut scene = Scene::five_members();
     scene.machine(3).leftovers = Fact::Known(vec![leftover("/tmp/kaiwudb_certs", 0o755)]);
     scene.assert_join_warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
+}
 
-    // A running or interrupted operation has files in a temporary directory.
+#[test]
+fn warns_that_temporary_certificate_files_may_belong_to_an_unfinished_operation() {
+    let mut scene = Scene::five_members();
     let key = format!("{TEMPORARY_DIR}/ca.key");
     scene.machine(3).leftovers = Fact::Known(vec![leftover(TEMPORARY_DIR, 0o700), leftover(&key, 0o600)]);
     scene.assert_join_warns(
@@ -741,7 +762,7 @@ fn warns_about_leftover_certificate_files() {
 }
 
 #[test]
-fn a_leftover_ca_key_is_reported_as_world_readable_by_its_own_mode() {
+fn warns_about_a_world_readable_leftover_ca_key_even_in_a_private_directory() {
     let key = format!("{TEMPORARY_DIR}/ca.key");
     let warning_for = |leftovers| {
         let mut scene = Scene::five_members();
@@ -772,18 +793,23 @@ fn scene_with_connection_from(from: u32, service: Service, state: Fact<PortState
     scene
 }
 
-/// Each scene changes the result of one connection: from the new host to node 1, or from host 2 to the new
-/// host.
 #[test]
-fn refuses_a_new_host_if_an_rpc_connection_from_or_to_it_is_blocked() {
+fn refuses_a_new_host_that_cannot_connect_to_a_members_rpc_port() {
     let silent = Fact::Known(PortState::NoAnswer);
     let closed = Fact::Known(PortState::Closed);
 
-    scene_with_connection_from(NEW_HOST, Service::Rpc, silent.clone())
+    scene_with_connection_from(NEW_HOST, Service::Rpc, silent)
         .assert_join_refused("host-reach", &["from host h6 to", "no answer"]);
     scene_with_connection_from(NEW_HOST, Service::Rpc, closed)
         .assert_join_refused("host-reach", &["from host h6 to", "refused"]);
-    scene_with_connection_from(2, Service::Rpc, silent)
+}
+
+#[test]
+fn refuses_a_new_host_whose_rpc_port_does_not_answer_a_member() {
+    let member = 2;
+    let silent = Fact::Known(PortState::NoAnswer);
+
+    scene_with_connection_from(member, Service::Rpc, silent)
         .assert_join_refused("host-reach", &["from host h2 to", "(RPC): no answer"]);
 }
 
@@ -797,6 +823,8 @@ fn the_cure_for_a_refused_connection_names_the_member_if_that_is_down() {
     assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
 }
 
+/// Nodes use the brpc port for time-series queries, which hang if a firewall drops its packets. A closed port
+/// may only mean that the configured address is wrong.
 #[test]
 fn a_closed_brpc_port_is_a_warning_but_a_silent_one_is_a_refusal() {
     let closed = Fact::Known(PortState::Closed);
@@ -946,6 +974,7 @@ fn install_is_accepted_for_another_os_version() {
 #[test]
 fn install_is_refused_for_another_architecture() {
     let assessment = assess_install_on(|system| {
+        // Another OS version is accepted on its own, and must not hide the architecture.
         system.version = Some("99".into());
         system.architecture = "riscv64".into();
     });

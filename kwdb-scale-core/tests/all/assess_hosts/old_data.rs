@@ -4,6 +4,7 @@ use super::*;
 
 /// The host that joins again after its node, which had the same number, was removed.
 const OLD_HOST: u32 = 5;
+const NO_CLEARING_REQUESTED: OldData = OldData::Refuse;
 
 /// Returns a scene in which node 5 was removed, and its data is still on its host.
 fn scene_with_node_5_removed() -> Scene {
@@ -45,10 +46,9 @@ fn store_objections(scene: &Scene, node: u32, old_data: OldData) -> String {
     of_store.map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// Host 5 joins again, and still has the store `/data/n5` of its removed node. `store_objections` returns the
-/// findings of the check `host-store-empty`. It is empty if the store can be cleared in the given way.
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node.
 #[test]
-fn an_old_store_that_is_a_mount_point_can_be_emptied_but_not_moved() {
+fn an_old_store_that_is_a_mount_point_may_have_its_files_deleted_but_not_be_moved() {
     let mut scene = scene_with_node_5_removed();
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::MoveAside), "");
 
@@ -60,7 +60,7 @@ fn an_old_store_that_is_a_mount_point_can_be_emptied_but_not_moved() {
 
 /// Host 5 joins again, and still has the store `/data/n5` of its removed node.
 #[test]
-fn an_old_store_that_the_user_may_not_rename_can_be_emptied_but_not_moved() {
+fn an_old_store_that_the_user_may_not_rename_may_have_its_files_deleted_but_not_be_moved() {
     let mut scene = scene_with_node_5_removed();
     old_store(&mut scene).unmovable = true;
 
@@ -76,7 +76,7 @@ fn an_old_store_that_the_user_may_not_rename_can_be_emptied_but_not_moved() {
     );
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
     assert!(
-        store_objections(&scene, OLD_HOST, OldData::Refuse).contains("delete its files"),
+        store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED).contains("delete its files"),
         "deleting is suggested, because moving would be refused"
     );
 }
@@ -93,7 +93,7 @@ fn an_old_store_that_is_a_symbolic_link_is_left_for_the_operator_to_clear() {
         assert_contains_all(&text, &["/data/n5 of host h5 leads to /big/n5", "empty /big/n5 yourself"]);
         assert!(!suggests_clearing(&text), "{text}");
     }
-    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
+    let text = store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED);
     assert!(text.contains("holds a node's files") && !suggests_clearing(&text), "{text}");
 }
 
@@ -143,22 +143,26 @@ fn old_data_is_moved_aside_to_the_first_free_name() {
     assert_eq!(planned_aside_path(&mut scene), "/data/n5.node-5");
 }
 
-/// Host 5 joins again, and still has the store `/data/n5` of its removed node. `store_objections` returns the
-/// findings of the check `host-store-empty`. It is empty if the store can be cleared in the given way.
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node.
 #[test]
-fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
+fn an_old_store_that_is_bind_mounted_onto_itself_counts_as_a_mount_point() {
     let mut scene = scene_with_node_5_removed();
     free_ports_of_host_5(&mut scene);
 
-    // A directory that is bind-mounted onto itself is a mount point, although it is on its parent's file
-    // system.
+    // The store is on its parent's file system, so only the list of mounts shows this.
     old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5".into()]);
     assert!(store_objections(&scene, OLD_HOST, OldData::MoveAside).contains("is a mount point"));
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
+}
 
-    // With a mount below the store, neither moving nor deleting is allowed or suggested.
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node.
+#[test]
+fn clearing_an_old_store_with_a_mount_below_it_is_neither_allowed_nor_suggested() {
+    let mut scene = scene_with_node_5_removed();
+    free_ports_of_host_5(&mut scene);
+    old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into(), "/data/n5/a/b".into()]);
+
     for old_data in [OldData::MoveAside, OldData::Delete] {
-        old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into(), "/data/n5/a/b".into()]);
         let text = store_objections(&scene, OLD_HOST, old_data);
         assert_contains_all(
             &text,
@@ -170,19 +174,28 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
             ],
         );
         assert!(!suggests_clearing(&text), "{text}");
+    }
 
-        old_store(&mut scene).mounts = Fact::unknown("the host has no /proc/self/mountinfo");
+    old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]);
+    let text = store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED);
+    assert!(text.contains("holds a node's files") && !suggests_clearing(&text), "{text}");
+    assert!(text.contains("mounted below it: /data/n5/tsdb"), "{text}");
+}
+
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node.
+#[test]
+fn an_old_store_is_not_cleared_if_its_mounts_are_unknown() {
+    let mut scene = scene_with_node_5_removed();
+    free_ports_of_host_5(&mut scene);
+    old_store(&mut scene).mounts = Fact::unknown("the host has no /proc/self/mountinfo");
+
+    for old_data in [OldData::MoveAside, OldData::Delete] {
         let text = store_objections(&scene, OLD_HOST, old_data);
         assert!(
             text.contains("what is mounted below /data/n5 of host h5 is unknown: the host has no"),
             "{text}"
         );
     }
-
-    old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]);
-    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
-    assert!(text.contains("holds a node's files") && !suggests_clearing(&text), "{text}");
-    assert!(text.contains("mounted below it: /data/n5/tsdb"), "{text}");
 }
 
 /// The new host's store has the file `precious`, which is not KWDB's.
@@ -191,7 +204,7 @@ fn no_option_clears_a_store_that_has_only_foreign_files() {
     let mut scene = Scene::five_members();
     fill_store(&mut scene, NEW_HOST, &["precious"]);
 
-    for old_data in [OldData::Refuse, OldData::MoveAside, OldData::Delete] {
+    for old_data in [NO_CLEARING_REQUESTED, OldData::MoveAside, OldData::Delete] {
         let text = store_objections(&scene, NEW_HOST, old_data);
         assert_contains_all(
             &text,
@@ -209,7 +222,7 @@ fn clearing_the_store_of_an_unknown_node_is_neither_suggested_nor_allowed() {
     let mut scene = Scene::five_members();
     fill_store(&mut scene, NEW_HOST, &["CURRENT", "precious"]);
 
-    let text = store_objections(&scene, NEW_HOST, OldData::Refuse);
+    let text = store_objections(&scene, NEW_HOST, NO_CLEARING_REQUESTED);
     assert_contains_all(
         &text,
         &["holds a node's files", "found: CURRENT, precious", "not KWDB's files: precious", "yourself"],
@@ -219,29 +232,34 @@ fn clearing_the_store_of_an_unknown_node_is_neither_suggested_nor_allowed() {
 }
 
 /// Host 5 joins again with its old store. `CURRENT` is a file of KWDB, and `precious` is someone else's.
-/// `OldData::Refuse` means that the operator has not chosen how to clear the store.
 #[test]
-fn suggests_only_a_way_to_clear_a_removed_nodes_store_that_would_succeed() {
+fn suggests_moving_an_old_store_aside_even_if_it_has_a_foreign_file() {
     let mut scene = scene_with_node_5_removed();
     fill_store(&mut scene, OLD_HOST, &["CURRENT", "precious"]);
-    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
+    let text = store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED);
     assert!(text.contains("move the directory aside"), "{text}");
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::MoveAside), "");
+}
 
-    // A mount point cannot be moved, and a store with someone else's file is not deleted.
+/// Host 5 joins again with its old store. `CURRENT` is a file of KWDB, and `precious` is someone else's. A
+/// mount point cannot be moved aside.
+#[test]
+fn suggests_deleting_the_files_of_a_mount_point_only_if_all_are_kwdbs() {
+    let mut scene = scene_with_node_5_removed();
     mount_old_store_at(&mut scene, "/data/n5");
-    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
+
+    fill_store(&mut scene, OLD_HOST, &["CURRENT", "precious"]);
+    let text = store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED);
     assert!(!suggests_clearing(&text), "{text}");
 
-    // With only KWDB's files, the mount point can be emptied.
     fill_store(&mut scene, OLD_HOST, &["CURRENT"]);
-    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
+    let text = store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED);
     assert!(text.contains("delete its files"), "{text}");
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
 
     // Without a file of KWDB, the directory is not a node's store.
     fill_store(&mut scene, OLD_HOST, &["precious"]);
-    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
+    let text = store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED);
     assert!(text.contains("not KWDB's") && !suggests_clearing(&text), "{text}");
 }
 
@@ -316,29 +334,32 @@ fn store_objections_without_connections(scene: &Scene, node: u32, old_data: OldD
     all.iter().filter(|f| f.check == "host-store-empty").map(|f| format!("{f}\n")).collect()
 }
 
+/// Puts a node's files into the new host's store, and returns the objections for each value of `OldData`.
+fn objections_for_each_old_data_option(change: fn(&mut Cluster)) -> [String; 3] {
+    let mut scene = Scene::five_members();
+    fill_store(&mut scene, NEW_HOST, &["kwbase.start_mode"]);
+    change(&mut scene.cluster);
+    [NO_CLEARING_REQUESTED, OldData::MoveAside, OldData::Delete]
+        .map(|old_data| store_objections_without_connections(&scene, NEW_HOST, old_data))
+}
+
+/// The new host's store has the files of an unknown node.
+#[test]
+fn advises_the_operator_to_clear_a_store_that_no_node_uses() {
+    let unused = objections_for_each_old_data_option(|_| {});
+    assert!(unused.iter().all(|text| text.contains("clear the directory yourself")), "{unused:?}");
+}
+
 #[test]
 fn never_suggests_clearing_a_store_that_a_node_uses() {
-    // The new host's store holds a node's files. This returns the findings of the check `host-store-empty`
-    // for each way to treat them.
-    let findings_for_each_method = |change: fn(&mut Cluster)| {
-        let mut scene = Scene::five_members();
-        fill_store(&mut scene, NEW_HOST, &["kwbase.start_mode"]);
-        change(&mut scene.cluster);
-        [OldData::Refuse, OldData::MoveAside, OldData::Delete]
-            .map(|old_data| store_objections_without_connections(&scene, NEW_HOST, old_data))
-    };
-
-    let unused = findings_for_each_method(|_| {});
-    assert!(unused.iter().all(|text| text.contains("clear the directory yourself")), "{unused:?}");
-
     // A node uses the store if its process runs on it, or if the store has the address of a member that is
     // only down.
-    let runs = findings_for_each_method(|c| {
+    let runs = objections_for_each_old_data_option(|c| {
         let pid = 17;
         c.host_mut(NEW_HOST).users =
             Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, pid, "ops", "kwbase")]);
     });
-    let is_down = findings_for_each_method(|c| {
+    let is_down = objections_for_each_old_data_option(|c| {
         c.host_mut(NEW_HOST).stores[0].advertised = Fact::Known(Some(address(4)));
         c.kill(4);
     });

@@ -22,7 +22,7 @@ fn scene_with_unit_on_new_host() -> Scene {
 }
 
 #[test]
-fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
+fn accepts_a_unit_whose_join_list_has_a_member_or_an_unknown_address() {
     let mut scene = scene_with_unit_on_new_host();
     let new_host = address(NEW_HOST);
     let new_host = new_host.as_str();
@@ -38,6 +38,13 @@ fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
         set_unit_command(&mut scene, start_line_joining(good));
         assert!(!scene.assess(scale_out(&[NEW_HOST])).refused(), "{good:?}");
     }
+}
+
+#[test]
+fn refuses_a_unit_whose_join_list_is_empty_or_has_only_its_own_node() {
+    let mut scene = scene_with_unit_on_new_host();
+    let new_host = address(NEW_HOST);
+    let new_host = new_host.as_str();
 
     assert_command_refused(&mut scene, start_line_joining(&[]), &["has no --join", "list live members"]);
     let only_itself = start_line_joining(&[new_host, "0.0.0.0:26257"]);
@@ -191,40 +198,58 @@ fn refuses_a_unit_with_another_certificate_directory_even_before_certificates_ex
     assert_refusal(&owner_findings, Some("--certs-dir=/certs"));
 }
 
-#[test]
-fn refuses_a_store_that_the_units_user_cannot_write() {
-    let rights = |mode, owner: &str, group: &str| {
-        let rights = Some(Rights { mode, owner: owner.into(), group: group.into() });
-        Writable { directory: STORE.into(), writable: Fact::Known(true), rights }
-    };
+/// Returns a scene in which a unit starts the new node, whose store has these permissions.
+fn new_unit_with_store(mode: u32, owner: &str, group: &str) -> Scene {
     let mut scene = Scene::five_members();
     scene.cluster.host_mut(NEW_HOST).by_service = true;
 
-    // The unit runs as kaiwudb, who may be in the group `data`.
-    for good in [rights(0o700, "kaiwudb", "x"), rights(0o770, "root", "data"), rights(0o777, "root", "root")]
-    {
-        scene.machine(NEW_HOST).writable = vec![good];
-        scene.assert_allows(scale_out(&[NEW_HOST]));
-    }
+    let rights = Some(Rights { mode, owner: owner.into(), group: group.into() });
+    scene.machine(NEW_HOST).writable =
+        vec![Writable { directory: STORE.into(), writable: Fact::Known(true), rights }];
+    scene
+}
 
-    for bad in
-        [rights(0o700, "nobody", "nogroup"), rights(0o755, "root", "root"), rights(0o500, "kaiwudb", "x")]
+#[test]
+fn accepts_a_store_that_the_units_user_may_be_able_to_write() {
+    // The unit runs as kaiwudb, who may be in the group `data`.
+    for (mode, owner, group) in
+        [(0o700, "kaiwudb", "group"), (0o770, "root", "data"), (0o777, "root", "root")]
     {
-        scene.machine(NEW_HOST).writable = vec![bad.clone()];
-        let owner = bad.rights.unwrap().owner;
+        new_unit_with_store(mode, owner, group).assert_allows(scale_out(&[NEW_HOST]));
+    }
+}
+
+#[test]
+fn refuses_a_store_that_the_units_user_cannot_write() {
+    // The unit runs as kaiwudb.
+    for (mode, owner, group) in
+        [(0o700, "nobody", "nogroup"), (0o755, "root", "root"), (0o500, "kaiwudb", "group")]
+    {
+        let scene = new_unit_with_store(mode, owner, group);
         scene.assert_join_refused(
             "host-writable",
-            &["by kaiwudb, as whom kaiwudb.service runs", STORE, &owner],
+            &["by kaiwudb, as whom kaiwudb.service runs", STORE, owner],
         );
     }
+}
 
-    // The store stays unwritable for kaiwudb. But a numeric user id may be any user, so nothing is refused.
+/// A numeric id may be any user.
+#[test]
+fn store_permissions_are_not_checked_for_a_unit_with_a_numeric_user_id() {
+    let read_only = 0o500;
+    let mut scene = new_unit_with_store(read_only, "kaiwudb", "group");
     scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { user: Some("1001".into()), ..inactive_unit() }));
-    scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    // The unit's user does not matter unless the unit starts the node.
+    scene.assert_allows(scale_out(&[NEW_HOST]));
+}
+
+#[test]
+fn store_permissions_are_not_checked_for_a_unit_that_does_not_start_the_node() {
+    let read_only = 0o500;
+    let mut scene = new_unit_with_store(read_only, "kaiwudb", "group");
     scene.machine(NEW_HOST).unit = Fact::Known(Some(inactive_unit()));
     scene.cluster.host_mut(NEW_HOST).by_service = false;
+
     scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
@@ -369,12 +394,11 @@ fn assert_stop_refused(scene: &Scene, words: &[&str]) {
     assert!(!left.refused(), "nothing is stopped: {:#?}", left.findings);
 }
 
-/// A node that is stopped without its unit or container would be restarted.
+/// A node that is stopped without its unit would be restarted.
 #[test]
-fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
-    let by_unit = |pid: u32| Fact::Known(Some(active_unit(pid)));
-
-    let scene = leaving_node_with(|machine, process| machine.unit = by_unit(process.pid));
+fn refuses_to_stop_a_node_whose_unit_is_not_configured() {
+    let scene =
+        leaving_node_with(|machine, process| machine.unit = Fact::Known(Some(active_unit(process.pid))));
     let words = ["node 5 belongs to unit kaiwudb.service of host h5", "no owner is configured", "boot"];
     assert_stop_refused(&scene, &words);
     assert_stop_refused(&scene, &[r#"cure: configure host h5 with owner = "systemd""#]);
@@ -385,7 +409,11 @@ fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
         &scene,
         &["belongs to unit kw-5.service", r#"owner = "systemd" and unit = "kw-5.service""#],
     );
+}
 
+/// A node that is stopped without its container would be restarted.
+#[test]
+fn refuses_to_stop_a_node_whose_container_is_not_configured() {
     // The message shortens the container's id of 64 digits to 12.
     let scene = leaving_node_with(|_, process| process.container = Some("0123456789abcdef".repeat(4)));
     assert_stop_refused(&scene, &["belongs to container 0123456789ab of host h5", r#"owner = "container""#]);
@@ -396,11 +424,18 @@ fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
         process.pid = 1;
     });
     assert_stop_refused(&scene, &["belongs to the container of host h5", r#"container = "NAME""#]);
+}
 
-    // No refusal for the unit of another node on the machine, or for a node that was started by hand in a
-    // container.
+/// Commands run inside a container, but the node is not that container's main process.
+#[test]
+fn a_node_that_was_started_by_hand_in_a_container_may_be_stopped() {
     let by_hand = leaving_node_with(|machine, _| machine.inside = true);
     by_hand.assert_allows(scale_in(&[LEAVING]));
-    let other_unit = leaving_node_with(|machine, process| machine.unit = by_unit(process.pid + 1));
+}
+
+#[test]
+fn the_unit_of_another_process_on_the_machine_does_not_prevent_a_stop() {
+    let other_unit =
+        leaving_node_with(|machine, process| machine.unit = Fact::Known(Some(active_unit(process.pid + 1))));
     other_unit.assert_allows(scale_in(&[LEAVING]));
 }
