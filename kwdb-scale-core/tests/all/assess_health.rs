@@ -192,7 +192,8 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
     assert_eq!(found.under_replicated.len(), replicas);
 }
 
-/// The old disk was store 141.
+/// Node 4 has a new disk, but ranges still have replicas on the old one, store 141. KWDB replaces them only
+/// after `server.time_until_store_dead`, so the refusal names that setting.
 #[test]
 fn refuses_a_scale_in_while_ranges_name_the_store_of_a_replaced_disk() {
     let assessment = cluster_with_a_replaced_disk_on_node_4().assess(scale_in(&[4]));
@@ -210,63 +211,87 @@ fn a_store_does_not_count_as_lost_while_a_members_stores_are_unknown() {
     assert!(health_for_members(&cluster, 4).under_replicated.is_empty());
 }
 
+struct Members {
+    before: u32,
+    after: u32,
+}
+
+/// Returns the cure if the scale-in is refused for the size of its batches.
+fn cure_for_batch(Members { before, after }: Members, batch: Option<u32>) -> Option<String> {
+    let cluster = Cluster::new(before);
+    let mut request = cluster.request(scale_in(&Vec::from_iter(after + 1..=before)));
+    request.options.batch = batch.and_then(std::num::NonZeroU32::new);
+    let found = assess(&cluster.observe(), &request, &Policy::default());
+    found.refusals().find(|f| f.check == "batch-too-large").and_then(|f| f.cure.clone())
+}
+
 /// Below five members, system ranges shrink from five replicas to three. A batch of five or more nodes that
 /// crosses this limit may hold every replica of such a range.
 #[test]
 fn refuses_a_batch_that_may_hold_all_replicas_of_a_shrinking_range() {
-    struct Members {
-        before: u32,
-        after: u32,
-    }
-
-    let advice = |Members { before, after }, batch: Option<u32>| {
-        let cluster = Cluster::new(before);
-        let mut request = cluster.request(scale_in(&Vec::from_iter(after + 1..=before)));
-        request.options.batch = batch.and_then(std::num::NonZeroU32::new);
-        let found = assess(&cluster.observe(), &request, &Policy::default());
-        found.refusals().find(|f| f.check == "batch-too-large").and_then(|f| f.cure.clone())
-    };
     let all_at_once = None;
-    let batches_of = Some;
 
     // After a first batch of seven, five members remain, and only one more leaves.
     assert_eq!(
-        advice(Members { before: 12, after: 4 }, all_at_once).unwrap(),
+        cure_for_batch(Members { before: 12, after: 4 }, all_at_once).unwrap(),
         "remove 7 nodes at a time (--batch 7)"
     );
     // Four nodes cannot hold all five replicas.
     assert_eq!(
-        advice(Members { before: 8, after: 3 }, all_at_once).unwrap(),
+        cure_for_batch(Members { before: 8, after: 3 }, all_at_once).unwrap(),
         "remove 4 nodes at a time (--batch 4)"
     );
+}
 
-    assert_eq!(advice(Members { before: 12, after: 4 }, batches_of(7)), None, "the last batch has one node");
-    assert_eq!(advice(Members { before: 12, after: 4 }, batches_of(4)), None, "each batch has four nodes");
+/// Below five members, system ranges shrink from five replicas to three. So a batch is refused only if it
+/// crosses this limit, and has five or more nodes.
+#[test]
+fn accepts_a_batch_that_cannot_hold_all_replicas_of_a_shrinking_range() {
+    let all_at_once = None;
+    let batches_of = Some;
+
     assert_eq!(
-        advice(Members { before: 12, after: 5 }, all_at_once),
+        cure_for_batch(Members { before: 12, after: 4 }, batches_of(7)),
+        None,
+        "the last batch has one node"
+    );
+    assert_eq!(
+        cure_for_batch(Members { before: 12, after: 4 }, batches_of(4)),
+        None,
+        "each batch has four nodes"
+    );
+    assert_eq!(
+        cure_for_batch(Members { before: 12, after: 5 }, all_at_once),
         None,
         "no range shrinks with five members"
     );
-    assert_eq!(advice(Members { before: 7, after: 3 }, all_at_once), None, "only four nodes leave");
+    assert_eq!(cure_for_batch(Members { before: 7, after: 3 }, all_at_once), None, "only four nodes leave");
+}
+
+/// Returns the checks that report side effects of a scale-in with these options.
+fn side_effects(finish: Finish, drain: bool) -> Vec<String> {
+    let cluster = Cluster::new(4);
+    let mut request = cluster.request(scale_in(&[4]));
+    request.options.finish = finish;
+    request.options.drain = drain;
+
+    let found = assess(&cluster.observe(), &request, &Policy::default()).findings;
+    let checks = found.into_iter().map(|f| f.check);
+    Vec::from_iter(checks.filter(|check| check == "note-rebalance" || check == "drained-schedules"))
 }
 
 #[test]
-fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
-    let cluster = Cluster::new(4);
-    let side_effects = |finish, drain| {
-        let mut request = cluster.request(scale_in(&[4]));
-        request.options.finish = finish;
-        request.options.drain = drain;
-
-        let found = assess(&cluster.observe(), &request, &Policy::default()).findings;
-        let checks = found.into_iter().map(|f| f.check);
-        Vec::from_iter(checks.filter(|check| check == "note-rebalance" || check == "drained-schedules"))
-    };
+fn notes_that_stopping_a_node_delays_a_manual_rebalance() {
     let with_drain = true;
-    let without_drain = false;
 
     // After a node is stopped, KWDB refuses a manual rebalance for a while.
     assert_eq!(side_effects(Finish::Stop, with_drain), ["note-rebalance"]);
+}
+
+#[test]
+fn reports_sql_schedules_only_if_a_node_that_keeps_running_is_drained() {
+    let with_drain = true;
+    let without_drain = false;
 
     // Despite its name, this only leaves the node running. The drain is a separate option.
     let leave_running = Finish::LeaveDrained;

@@ -78,8 +78,11 @@ fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
     let node_uses_name = Addresses { host_h: "10.0.0.1:1", nodes: &["db1:1"], other_hosts: &[] };
     let found = alias_findings(node_uses_name, Access::Remote).concat();
     assert!(found.ends_with("is another name of node 1 (db1:1)"));
+}
 
-    // Another port, another IP address, and a name that does not resolve are no aliases.
+/// Node 1 has the address 10.0.0.1:1, and the name db1 resolves to its IP address.
+#[test]
+fn another_port_another_ip_or_an_unresolved_name_is_no_alias_of_a_node() {
     for other in ["db1:2", "10.0.0.3:1", "nameless:1"] {
         assert_eq!(alias_findings(host_h_at(other), Access::Remote), [""; 0], "{other}");
     }
@@ -108,24 +111,25 @@ fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
     assert!(remote.contains("which may be another name of node 1"));
 }
 
-/// The name bastion resolves to a loopback address, which does not tell the node of host h. That is refused
-/// if it may be the leaving node, and is a warning if it may only be a remaining one.
+/// Host h is remote, but its name, bastion, resolves to a loopback address. So it may run any node that no
+/// other host is configured for. That is refused if the leaving node is among those, and is a warning
+/// otherwise.
 #[test]
 fn a_remote_host_at_a_loopback_address_may_be_any_node_without_a_host() {
     let [leaving_node, remaining_node] = TWO_NODES;
-    let findings_with_hosts_at = |other_hosts: &[&str]| {
+    let findings_if_other_hosts_run = |other_hosts: &[&str]| {
         let addresses = Addresses { host_h: "bastion:1", nodes: &TWO_NODES, other_hosts };
         alias_findings(addresses, Access::Remote).concat()
     };
 
-    let may_be_leaving = findings_with_hosts_at(&[remaining_node]);
+    let may_be_leaving = findings_if_other_hosts_run(&[remaining_node]);
     assert!(may_be_leaving.starts_with("refused: "), "{may_be_leaving}");
 
-    let may_be_remaining = findings_with_hosts_at(&[leaving_node]);
+    let may_be_remaining = findings_if_other_hosts_run(&[leaving_node]);
     let warning = "warning: host h has the address bastion:1, which may be that of a member";
     assert!(may_be_remaining.starts_with(warning));
 
-    assert_eq!(findings_with_hosts_at(&[leaving_node, remaining_node]), "", "each node has its host");
+    assert_eq!(findings_if_other_hosts_run(&[leaving_node, remaining_node]), "", "each node has its host");
 }
 
 #[test]

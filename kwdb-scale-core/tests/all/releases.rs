@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kwdb_scale_core::kwbase::parse::node_status;
 use kwdb_scale_core::policy::{TS_DEAD_REBALANCE, is_default};
-use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::rows::{Query, Rows, SettingRow};
 use kwdb_scale_core::statement;
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_core::version::{Capabilities, Version};
@@ -28,18 +28,27 @@ fn recorded_rows(release: Version, query: &Query) -> Rows {
     statement::parse(query, &Address::new("db1:26257"), &columns, &rows).unwrap().rows
 }
 
+fn recorded_settings(release: Version) -> Vec<SettingRow> {
+    let Rows::Settings(settings) = recorded_rows(release, &Query::Settings(Vec::new())) else {
+        panic!("{release}: these are the rows of another query")
+    };
+    settings
+}
+
 /// The settings were recorded on new clusters, so each has its release's default.
 #[test]
 fn settings_have_the_defaults_that_we_assume() {
     for release in RELEASES {
-        let Rows::Settings(settings) = recorded_rows(release, &Query::Settings(Vec::new())) else {
-            panic!("{release}: these are the rows of another query")
-        };
-        for setting in &settings {
+        for setting in recorded_settings(release) {
             assert!(is_default(&setting.name, &setting.value, Some(release)), "{release}: {setting:?}");
         }
+    }
+}
 
-        let has_setting = settings.iter().any(|setting| setting.name == TS_DEAD_REBALANCE);
+#[test]
+fn the_setting_ts_store_dead_rebalance_exists_in_the_releases_that_we_assume() {
+    for release in RELEASES {
+        let has_setting = recorded_settings(release).iter().any(|setting| setting.name == TS_DEAD_REBALANCE);
         assert_eq!(has_setting, Capabilities::of(Some(release)).ts_store_dead_rebalance, "{release}");
     }
 }

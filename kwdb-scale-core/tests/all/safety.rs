@@ -99,11 +99,10 @@ fn wipe_is_refused_if_liveness_contradicts_the_removal() {
     }
 }
 
-/// Before the data of node 5 may be deleted, other members must confirm the gateway's word that the node is
-/// removed. `other_views` has their answers. Here one of them sees no mark, then it does not list the node,
-/// and then none answers.
+/// Before the data of node 5 may be deleted, other members must confirm that the node is removed.
+/// `other_views` has the answers of two of them.
 #[test]
-fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
+fn wipe_is_refused_if_another_member_does_not_see_the_node_as_decommissioning() {
     let disagrees = safe_to_wipe_after(|o| {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
         rows.iter_mut().find(|r| r.node_id == REMOVED_NODE).unwrap().decommissioning = Some(false);
@@ -111,13 +110,19 @@ fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
     assert_refused(&disagrees, "does not consider node 5 removed");
     let confirmations = disagrees.evidence.iter().filter(|line| line.contains("confirms that"));
     assert_eq!(confirmations.count(), 1, "the other view still confirms: {disagrees}");
+}
 
+#[test]
+fn wipe_is_refused_if_another_member_does_not_list_the_node() {
     let absent = safe_to_wipe_after(|o| {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
         rows.retain(|r| r.node_id != REMOVED_NODE);
     });
     assert_refused(&absent, "does not consider node 5 removed");
+}
 
+#[test]
+fn wipe_is_refused_if_no_other_member_confirms_the_removal() {
     let alone = safe_to_wipe_after(|o| o.other_views.clear());
     assert_refused(&alone, "only one gateway answered");
     assert!(!has_evidence(&alone, "confirms that"), "{alone}");
@@ -185,14 +190,19 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
     );
     assert_refused(&held_as(DirectoryHold::Lock), "which holds its lock");
     assert_refused(&held_as(DirectoryHold::File), "which has a file open there");
+}
 
+#[test]
+fn wipe_is_refused_if_it_is_unknown_which_processes_use_the_directory() {
     let unseen = safe_to_wipe_with_host(|h| h.users = Fact::unknown("a network file system"));
     assert_refused(&unseen, "whether a process uses /data/n5 of host h5 is unknown: a network file system");
 
     let uninspected = safe_to_wipe_with_host(|h| h.users = uninspected_host(5).users);
     assert_refused(&uninspected, "it was not inspected");
+}
 
-    // An empty directory has no data to lose, so it does not matter which processes use it.
+#[test]
+fn an_empty_directory_is_safe_to_wipe_even_if_the_processes_that_use_it_are_unknown() {
     let empty = safe_to_wipe_with_host(|h| {
         h.stores[0].content = Fact::Known(StoreContent::Empty);
         h.users = Fact::unknown("a network file system");
@@ -201,7 +211,7 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
 }
 
 /// A store records the address that its node last advertised. The directory of the removed node 5 must not be
-/// deleted if that address is another node's, or cannot be read.
+/// deleted if that address is another node's.
 #[test]
 fn wipe_is_refused_if_another_node_last_used_the_directory() {
     let last_used_by = |address: &str| {
@@ -217,11 +227,18 @@ fn wipe_is_refused_if_another_node_last_used_the_directory() {
     );
 
     assert_refused(&last_used_by("10.9.9.9:26257"), "advertised 10.9.9.9:26257, not by node 5");
+}
+
+#[test]
+fn wipe_is_refused_if_it_cannot_be_read_which_node_last_used_the_directory() {
     assert_refused(
         &safe_to_wipe_with_host(|h| h.stores[0].advertised = Fact::unknown("denied")),
         "last used /data/n5 of host h5: denied",
     );
-    // A store that records no address does not contradict the removal.
+}
+
+#[test]
+fn a_removed_nodes_store_that_records_no_address_is_safe_to_wipe() {
     assert!(safe_to_wipe_with_host(|h| h.stores[0].advertised = Fact::Known(None)).is_yes());
 }
 

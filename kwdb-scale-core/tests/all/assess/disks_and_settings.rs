@@ -90,27 +90,31 @@ case! {
     warned_by: ["ts-rebalance-off"],
 }
 
+/// Puts nodes 2 and 3 at `ip`. Without a shared locality, each keeps a region of its own.
+fn warns_of_two_nodes_at(ip: &str, locality: Option<&str>) -> bool {
+    let mut cluster = Cluster::new(5);
+    for node in [2, 3] {
+        let row = cluster.node_row(node);
+        let own_port = 26250 + node;
+        row.address = Some(Address::new(format!("{ip}:{own_port}")));
+        if let Some(shared) = locality {
+            row.locality = Some(shared.into());
+        }
+    }
+    cluster.assess(scale_in(&[5])).findings.iter().any(|finding| finding.check == "locality-machine")
+}
+
 /// Two nodes on one machine fail together. KWDB can know that only from a shared locality, such as
 /// `machine=a`.
 #[test]
 fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
-    // Nodes 2 and 3 share `host`.
-    let is_warned = |host: &str, locality: Option<&str>| {
-        let mut cluster = Cluster::new(5);
-        for node in [2, 3] {
-            let row = cluster.node_row(node);
-            let own_port = 26250 + node;
-            row.address = Some(Address::new(format!("{host}:{own_port}")));
-            if let Some(shared) = locality {
-                row.locality = Some(shared.into());
-            }
-        }
-        cluster.assess(scale_in(&[5])).findings.iter().any(|finding| finding.check == "locality-machine")
-    };
+    let no_shared_locality = None;
+    assert!(warns_of_two_nodes_at("10.9.9.9", no_shared_locality));
+    assert!(!warns_of_two_nodes_at("10.9.9.9", Some("machine=a")));
+}
 
-    let separate_regions = None;
-    assert!(is_warned("10.9.9.9", separate_regions));
-    assert!(!is_warned("10.9.9.9", Some("machine=a")));
-    // Nodes at a loopback address are exempt.
-    assert!(!is_warned("127.0.0.1", separate_regions));
+#[test]
+fn does_not_warn_of_nodes_that_share_a_loopback_address() {
+    let no_shared_locality = None;
+    assert!(!warns_of_two_nodes_at("127.0.0.1", no_shared_locality));
 }

@@ -364,10 +364,11 @@ fn a_note_says_whether_the_admin_rpc_or_commands_are_used() {
     // There is no finding until the observation says whether the RPC or commands are used.
     assert_eq!(means_message(&cluster, scale_in(&[4])), None);
 
-    cluster.means = Some(Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: true });
-    let text = "nodes are marked and counted by the admin RPC (node 1 takes it; marks by commands on hosts)";
+    // `marks_on_hosts` makes an exception for marking, which `deploy.sh` must do by a command.
+    cluster.means = Some(Means::AdminRpc { why: "it is available".into(), marks_on_hosts: true });
+    let text = "nodes are marked and counted by the admin RPC (it is available; marks by commands on hosts)";
     assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
-    let text = "new nodes report their readiness through the admin RPC (node 1 takes it)";
+    let text = "new nodes report their readiness through the admin RPC (it is available)";
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
 
     cluster.means = Some(Means::CommandLine { why: "as asked".into(), refused: None });
