@@ -39,6 +39,13 @@ false
     "XK-|XT+|XH+|",      // There is no sm4.key, but script(1) and the node's user exist.
     "XE|",
 );
+const ARCHIVE_FIELDS: &str = "XA- ca.crt\n2|XC|";
+const CUT_OFF_INSTALLATION_REPLY: &str = "XS+|XD+|";
+const CUT_OFF_HOST_REPLY: &str = "Kuser ops|";
+
+fn reply(installation: &str, host: &str) -> String {
+    format!("Kclock 5.1|{installation}{host}")
+}
 
 /// Inspects the host. The mock expects exactly one command, and replies with `answer`.
 async fn inspect(security: Security, answer: Result<String, PortError>) -> Result<HostFacts, PortError> {
@@ -92,8 +99,8 @@ fn certs() -> Security {
 /// The replies describe a secure installation at 10.0.0.4 with an unusable `deploy.sh` and a damaged archive
 /// of certificates. The host has V3.2.1 and no store.
 #[tokio::test]
-async fn inspects_a_deploy_sh_host_with_one_command() {
-    let facts = inspect(certs(), Ok(format!("Kclock 5.1|{INSTALLATION_REPLY}{HOST_REPLY}"))).await.unwrap();
+async fn inspection_of_a_deploy_sh_host_reports_both_the_host_and_its_installation() {
+    let facts = inspect(certs(), Ok(reply(INSTALLATION_REPLY, HOST_REPLY))).await.unwrap();
 
     // The facts that are reported for every host.
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
@@ -112,29 +119,25 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
 }
 
-/// The reply describes a secure installation, which does not fit that configuration.
+/// The host is configured as insecure, but replies that its installation is secure.
 #[tokio::test]
 async fn no_certificate_archive_is_inspected_on_a_host_that_is_configured_as_insecure() {
-    let archive_fields = "XA- ca.crt\n2|XC|";
-    let without_archive = INSTALLATION_REPLY.replace(archive_fields, "");
+    let without_archive = INSTALLATION_REPLY.replace(ARCHIVE_FIELDS, "");
 
-    let facts =
-        inspect(Security::Insecure, Ok(format!("Kclock 5.1|{without_archive}{HOST_REPLY}"))).await.unwrap();
+    let facts = inspect(Security::Insecure, Ok(reply(&without_archive, HOST_REPLY))).await.unwrap();
 
     let script = facts.script.unwrap().known().unwrap().clone();
-    assert!(script.unfit[0].contains("installed secure"), "{script:?}");
+    let why_it_cannot_join = &script.unfit[0];
+    assert!(why_it_cannot_join.contains("installed secure"), "{script:?}");
     assert_eq!((script.archive, script.archive_fault, script.archive_authority), (None, None, None));
 }
 
-/// The output of an inspection has a part about the installation by `deploy.sh`, and then one about the host.
-/// `|` ends each field.
+/// The reply to an inspection has a part about the installation by `deploy.sh`, and then one about the host.
 #[tokio::test]
 async fn installation_is_unknown_if_the_inspection_is_cut_off_or_fails() {
     for (answer, words) in [
-        // The part about the installation lacks its end, `XE`.
-        (Ok(format!("Kclock 5.1|XS+|XD+|{HOST_REPLY}")), "inspection of the installation was cut off"),
-        // The part about the host ends after its first field.
-        (Ok(format!("Kclock 5.1|{INSTALLATION_REPLY}Kuser ops|")), "the answer of the host was cut off"),
+        (Ok(reply(CUT_OFF_INSTALLATION_REPLY, HOST_REPLY)), "inspection of the installation was cut off"),
+        (Ok(reply(INSTALLATION_REPLY, CUT_OFF_HOST_REPLY)), "the answer of the host was cut off"),
         (Err(PortError::new(PortErrorKind::CommandFailed, "no sh")), "no sh"),
     ] {
         let script = inspect(certs(), answer).await.unwrap().script.unwrap();

@@ -201,15 +201,13 @@ fn listen_addr_has_a_host_whenever_brpc_needs_it() {
     }
 }
 
-#[test]
-fn rejects_commands_with_missing_or_malformed_arguments() {
-    let host = insecure_host();
-    let gateway = Address::new("10.0.0.1:26257");
-    let start_error = |mode: StartMode, join: &[&str]| {
-        let join: Vec<Address> = join.iter().copied().map(Address::from).collect();
-        host.start(&mode, &join, UNKNOWN_VERSION).unwrap_err()
-    };
+fn start_error(mode: StartMode, join: &[&str]) -> CommandError {
+    let join: Vec<Address> = join.iter().copied().map(Address::from).collect();
+    insecure_host().start(&mode, &join, UNKNOWN_VERSION).unwrap_err()
+}
 
+#[test]
+fn rejects_a_start_without_a_valid_join_address() {
     let no_join = CommandError::NoJoin { host: HostName::new("n4") };
     assert_eq!(start_error(StartMode::MultiReplica, &[]), no_join);
     // The join list has only the node's own address, with and without the default port.
@@ -218,13 +216,27 @@ fn rejects_commands_with_missing_or_malformed_arguments() {
         start_error(StartMode::MultiReplica, &["a:1,b:2"]),
         CommandError::Address { what: "--join", .. }
     ));
+}
 
+#[test]
+fn rejects_a_start_in_single_node_mode_or_an_unknown_mode() {
     assert_eq!(start_error(StartMode::SingleNode, &["a:1"]), CommandError::StartMode(StartMode::SingleNode));
     let odd = StartMode::Unknown("start-x".into());
     assert_eq!(start_error(odd.clone(), &["a:1"]), CommandError::StartMode(odd));
+}
+
+#[test]
+fn rejects_a_decommission_or_recommission_without_nodes() {
+    let host = insecure_host();
+    let gateway = Address::new("10.0.0.1:26257");
 
     assert_eq!(host.node_decommission(&gateway, &[], Wait::None), Err(CommandError::NoNodes("decommission")));
     assert_eq!(host.node_recommission(&gateway, &[]), Err(CommandError::NoNodes("recommission")));
+}
+
+#[test]
+fn rejects_a_quit_with_a_malformed_address() {
+    let host = insecure_host();
 
     for address in ["", ":26257", "a b:1", "a:x", "-a:1", "::1"] {
         let error = host.quit(&Address::new(address), DEFAULT_DRAIN_WAIT).unwrap_err();

@@ -73,7 +73,7 @@ const HUMAN_READABLE: &[&str] = &[
 ];
 
 /// Output of `kwbase start`, saved without the recording format or as part of another command's recording.
-const STARTS: &[&str] =
+const RECORDED_STARTS: &[&str] =
     &["30-scale-out/02-start-node4.txt", "70-secure/05-start4.txt", "80-single-replica/00-cmd.txt"];
 
 /// Returns the recordings of failed commands, each with the kind of error that it must be classified as.
@@ -155,7 +155,8 @@ fn parsable_recordings() -> Vec<(String, Recording)> {
         let name = file.as_str();
         let is_exception = failing.contains_key(name) || HUMAN_READABLE.contains(&name);
         // Other tests read the starts and the SQL results, and the simulator's tests read the help texts.
-        let is_read_elsewhere = STARTS.contains(&name) || name.ends_with(".csv") || name.starts_with("help/");
+        let is_read_elsewhere =
+            RECORDED_STARTS.contains(&name) || name.ends_with(".csv") || name.starts_with("help/");
         if is_exception || is_read_elsewhere {
             continue;
         }
@@ -275,9 +276,10 @@ fn parses_every_column_of_node_status() {
     );
 }
 
-/// In the recording, node 2 is live, has 57 ranges, and is neither decommissioning nor draining.
+/// In the recording, node 2 is live, has 57 ranges, and is neither decommissioning nor draining. A field is
+/// `None` if `node status` has no column with exactly its meaning.
 #[test]
-fn a_status_row_converts_to_sql_rows_with_only_the_fields_that_match_exactly() {
+fn a_status_row_converts_to_the_rows_that_sql_queries_return() {
     let rows = parse::node_status(&recorded_stdout("20-status-3/--all.csv.txt")).unwrap();
     let row = &rows[1];
 
@@ -406,9 +408,9 @@ fn error_messages_are_one_line_and_their_source_has_the_details() {
 
         let text = error.to_string();
         assert!(!text.contains('\n') && text.starts_with("kwbase node status on n1: "), "{text}");
-        let parsed_stderr = output::diagnostics(&recorded.output.stderr).error.unwrap();
-        let first = parsed_stderr.lines().next().unwrap().to_owned();
-        assert!(error.chain().contains(&first), "{file}: {}", error.chain());
+        let printed_error = output::diagnostics(&recorded.output.stderr).error.unwrap();
+        let first_printed_line = printed_error.lines().next().unwrap().to_owned();
+        assert!(error.chain().contains(&first_printed_line), "{file}: {}", error.chain());
     }
 }
 
@@ -421,10 +423,17 @@ fn decommission_with_an_unknown_id_reports_that_other_nodes_may_be_marked() {
 }
 
 #[test]
-fn successful_start_output_is_no_failure_and_its_banner_is_hidden() {
-    for file in STARTS {
+fn the_output_of_a_successful_start_is_no_failure() {
+    for file in RECORDED_STARTS {
         let text = std::fs::read_to_string(recordings_dir().join(file)).unwrap();
         assert_eq!(output::start_failure(&text), None, "{file}");
+    }
+}
+
+#[test]
+fn the_last_lines_of_a_start_omit_the_banner_about_insecure_mode() {
+    for file in RECORDED_STARTS {
+        let text = std::fs::read_to_string(recordings_dir().join(file)).unwrap();
         let line_count = 8;
         let shown = output::last_lines(&text, line_count);
         assert!(!shown.contains("INSECURE MODE") && !shown.contains("no confidentiality"), "{shown}");

@@ -101,6 +101,8 @@ proptest! {
         prop_assert_eq!(rows.iter().map(|r| r.node_id.0).collect::<Vec<_>>(), ids);
     }
 
+    /// A start may be rejected, for example if the list has only the node's own address. But a command
+    /// without `--join` would create a new cluster.
     #[test]
     fn every_start_command_has_a_join_list(
         listen in proptest::option::of("[a-z:0-9,.-]{0,12}"),
@@ -116,7 +118,7 @@ proptest! {
             let flag = line.argv().iter().find_map(|a| a.strip_prefix("--join="));
             prop_assert!(flag.is_some_and(|seeds| !seeds.is_empty()));
         } else if host.listen_addr.is_none() {
-            // With the default address, only an empty list is a reason to refuse.
+            // No entry of the list can be the node's own address, so the list must have been empty.
             prop_assert!(join.is_empty());
         }
     }

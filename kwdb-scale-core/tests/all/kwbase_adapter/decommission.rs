@@ -31,9 +31,9 @@ async fn runs_decommission_on_the_gateways_host() {
     assert_eq!(marked, [marked_with_replicas(NodeId(4), 54), marked_with_replicas(NodeId(5), 3)]);
 }
 
-/// The recordings show node 4 marked with no replicas, and recommissioned with 48.
+/// The recording shows node 4 marked, with no replicas.
 #[tokio::test]
-async fn parses_recorded_decommission_and_recommission_output() {
+async fn parses_recorded_decommission_output() {
     let mut mock = MockHostTransport::new();
     let decommission = "kwbase node decommission 4 --wait=none --format=csv --host=n1:26257 --insecure";
     expect_run(
@@ -42,6 +42,15 @@ async fn parses_recorded_decommission_and_recommission_output() {
         decommission,
         recorded_output("43-decommission-finish/06-decommission-4-again-none.txt"),
     );
+
+    let nodes = kwbase(mock).mark(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap();
+    assert_eq!(nodes, [marked_with_replicas(NodeId(4), 0)]);
+}
+
+/// The recording shows node 4 recommissioned, with 48 replicas.
+#[tokio::test]
+async fn parses_recorded_recommission_output() {
+    let mut mock = MockHostTransport::new();
     let recommission = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
     expect_run(
         &mut mock,
@@ -49,17 +58,9 @@ async fn parses_recorded_decommission_and_recommission_output() {
         recommission,
         recorded_output("40-decommission-none/05-recommission-4-again.txt"),
     );
-    let kwbase = kwbase(mock);
-    let via = gateway_on("n1");
 
-    assert_eq!(
-        kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap(),
-        [marked_with_replicas(NodeId(4), 0)]
-    );
-    assert_eq!(
-        kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap(),
-        [unmarked_with_replicas(NodeId(4), 48)]
-    );
+    let nodes = kwbase(mock).recommission(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap();
+    assert_eq!(nodes, [unmarked_with_replicas(NodeId(4), 48)]);
 }
 
 /// The mock expects no call, so any command would fail the test.
@@ -197,11 +198,7 @@ async fn classifies_a_failure_without_output_by_its_exit_status() {
 #[tokio::test]
 async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
     let line = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
-    for via in [gateway_without_host(), gateway_on("not-described")] {
-        let without_control = kwbase(MockHostTransport::new());
-        let error = without_control.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap_err();
-        assert_eq!(error.kind(), PortErrorKind::Config);
-
+    for via in [gateway_without_host(), gateway_on("not-configured")] {
         let mut mock = MockHostTransport::new();
         expect_run(
             &mut mock,
@@ -211,6 +208,15 @@ async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
         );
         let with_control = kwbase(mock).with_control_host("n4".into()).unwrap();
         with_control.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_command_fails_if_neither_the_gateways_host_nor_a_control_host_is_configured() {
+    for via in [gateway_without_host(), gateway_on("not-configured")] {
+        let without_control = kwbase(MockHostTransport::new());
+        let error = without_control.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap_err();
+        assert_eq!(error.kind(), PortErrorKind::Config);
     }
 }
 
@@ -228,11 +234,14 @@ async fn propagates_a_transport_error() {
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost);
 }
 
+fn mark_of_node_4_via(via: Vec<Gateway>) -> BegunMark {
+    BegunMark { nodes: vec![NodeId(4)], hosts: vec!["n4".into()], via }
+}
+
 /// If the outcome of a decommission command is unknown, `mark_under_way` looks for its process on the hosts
 /// of the possible gateways. It skips hosts that are not configured, because no command can have run there.
 #[tokio::test]
 async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
-    let mark_via = |via: Vec<Gateway>| BegunMark { nodes: vec![NodeId(4)], hosts: vec!["n4".into()], via };
     // Of the gateways' hosts, only n1 is configured. Its reply `P17` names a running process.
     let mut mock = MockHostTransport::new();
     mock.expect_run()
@@ -240,11 +249,14 @@ async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
         .times(1)
         .return_once(|_, _| Ok(succeeded(&reply(&["P17", "E"]))));
 
-    let begun = mark_via(vec![gateway_without_host(), gateway_on("n1"), gateway_on("n9")]);
+    let begun = mark_of_node_4_via(vec![gateway_without_host(), gateway_on("n1"), gateway_on("n9")]);
     let found = kwbase(mock).mark_under_way(&begun).await.unwrap();
     assert!(found.unwrap().contains("host n1 (process 17)"));
+}
 
-    let begun = mark_via(vec![gateway_without_host()]);
+#[tokio::test]
+async fn the_search_for_a_running_decommission_fails_if_no_gateway_has_a_host() {
+    let begun = mark_of_node_4_via(vec![gateway_without_host()]);
     let error = kwbase(MockHostTransport::new()).mark_under_way(&begun).await.unwrap_err();
     assert!(error.to_string().contains("no host with kwbase is known"), "{error}");
 }

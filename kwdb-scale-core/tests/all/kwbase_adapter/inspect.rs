@@ -201,6 +201,7 @@ fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
 
 /// The default HTTP port of a node.
 const HTTP_PORT: u16 = 8080;
+const END_RECORD: &str = "E";
 
 /// Returns the reply of a machine that has the user `ops` and no unit. Its command in the container has
 /// printed `from_container`, and ended with `exit_code`.
@@ -227,15 +228,16 @@ fn container_records() -> String {
 /// command. The container replies that it listens on the HTTP port, and lacks `client.root.key`.
 #[tokio::test]
 async fn inspects_a_container_through_its_exec_prefix() {
-    let end_record = reply(&["E"]);
-    let answer = succeeded(&machine_reply(&(container_records() + &end_record), 0));
+    let complete_output = container_records() + &reply(&[END_RECORD]);
+    let docker_exit_code = 0;
+    let answer = succeeded(&machine_reply(&complete_output, docker_exit_code));
 
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
 
     assert_eq!(facts.listening, Fact::Known(vec![format!("c1:{HTTP_PORT}").as_str().into()]));
     assert_eq!(facts.can_authenticate, Fact::Known(false), "root's key is missing");
     assert!(facts.secure, "the host is configured with certificates");
-    assert!(facts.machine.unwrap().inside);
+    assert!(facts.machine.unwrap().inside, "commands run inside the container");
 }
 
 #[tokio::test]
@@ -296,10 +298,11 @@ async fn described_for(owner: Owner, prefix: &[&str]) -> Option<Described> {
 /// directories.
 #[tokio::test]
 async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
+    let no_service = Owner::Quit;
     let unit = Owner::Systemd { unit: "kw".into() };
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
     // `described_for` configures a host with these values and the time-series directory /ts.
-    let whole = Described {
+    let configuration = Described {
         stores: vec!["/var/lib/kaiwudb".into()],
         certs_dir: Some("/certs".into()),
         address: Some("10.0.0.4:26257".into()),
@@ -307,13 +310,13 @@ async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
         locality: Some("region=a".into()),
     };
 
-    assert_eq!(described_for(Owner::Quit, NO_EXEC_PREFIX).await, None);
-    assert_eq!(described_for(unit, NO_EXEC_PREFIX).await, Some(whole.clone()));
-    assert_eq!(described_for(container(), DOCKER_EXEC_PREFIX).await, Some(whole.clone()));
+    assert_eq!(described_for(no_service, NO_EXEC_PREFIX).await, None);
+    assert_eq!(described_for(unit, NO_EXEC_PREFIX).await, Some(configuration.clone()));
+    assert_eq!(described_for(container(), DOCKER_EXEC_PREFIX).await, Some(configuration.clone()));
 
     // Without an `exec_prefix`, the paths on a container's command line are internal to it and cannot be
     // compared.
-    let without_paths = Described { stores: Vec::new(), certs_dir: None, ..whole };
+    let without_paths = Described { stores: Vec::new(), certs_dir: None, ..configuration };
     assert_eq!(described_for(container(), NO_EXEC_PREFIX).await, Some(without_paths));
 }
 
@@ -388,33 +391,45 @@ async fn port_clashes(build: &str, change: impl FnOnce(&mut KwbaseHost)) -> Vec<
     kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap().clashes
 }
 
-/// The host listens on 10.0.0.7:26257. Its HTTP and brpc ports have KWDB's defaults, 8080 and 27257. The same
-/// port on another IP address is no conflict.
+const V3: &str = "V3.2.1";
+const OVERLAPPING_THE_LISTEN_ADDRESS: [&str; 4] = ["10.0.0.7:26257", ":26257", "0.0.0.0:26257", "[::]:26257"];
+
+/// The host listens on 10.0.0.7:26257. Its HTTP and brpc ports have KWDB's defaults, 8080 and 27257.
 #[tokio::test]
 async fn detects_two_address_flags_of_one_node_that_share_a_port() {
-    const V3: &str = "V3.2.1";
-    let none: [String; 0] = [];
-    assert_eq!(port_clashes(V3, |_| {}).await, none);
-    assert_eq!(port_clashes(V3, |h| h.brpc_addr = Some("10.0.0.8:26257".into())).await, none);
-
     let brpc = "--listen-addr and --brpc-addr have port 26257";
-    for same in ["10.0.0.7:26257", ":26257", "0.0.0.0:26257", "[::]:26257"] {
+    for same in OVERLAPPING_THE_LISTEN_ADDRESS {
         assert_eq!(port_clashes(V3, |h| h.brpc_addr = Some(same.into())).await, [brpc], "{same}");
-        // Older releases have no brpc.
-        assert_eq!(port_clashes("V2.2.1", |h| h.brpc_addr = Some(same.into())).await, none, "{same}");
     }
 
     let http = port_clashes(V3, |h| h.listen_addr = Some("10.0.0.7:8080".into())).await;
     assert_eq!(http, ["--listen-addr and --http-addr have port 8080"]);
     let sql = port_clashes(V3, |h| h.sql_addr = Some("10.0.0.7:27257".into())).await;
     assert_eq!(sql, ["--sql-addr and --brpc-addr have port 27257"]);
-    let any_free_port = ":0";
-    assert_eq!(port_clashes(V3, |h| h.http_addr = Some(any_free_port.into())).await, none);
+}
 
-    // A unit supplies its own command line, so the configured addresses are not checked.
+/// The host listens on 10.0.0.7:26257.
+#[tokio::test]
+async fn addresses_with_different_ports_or_ips_do_not_clash() {
+    assert_eq!(port_clashes(V3, |_| {}).await, [""; 0]);
+    assert_eq!(port_clashes(V3, |h| h.brpc_addr = Some("10.0.0.8:26257".into())).await, [""; 0]);
+    let any_free_port = ":0";
+    assert_eq!(port_clashes(V3, |h| h.http_addr = Some(any_free_port.into())).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn the_brpc_address_cannot_clash_in_a_release_without_brpc() {
+    for same in OVERLAPPING_THE_LISTEN_ADDRESS {
+        assert_eq!(port_clashes("V2.2.1", |h| h.brpc_addr = Some(same.into())).await, [""; 0], "{same}");
+    }
+}
+
+/// Port 8080 would clash with the default HTTP port, but a unit supplies its own command line.
+#[tokio::test]
+async fn configured_ports_are_not_checked_if_a_unit_starts_the_node() {
     let unit = |h: &mut KwbaseHost| {
         h.listen_addr = Some("10.0.0.7:8080".into());
         h.owner = Owner::Systemd { unit: "kw".into() };
     };
-    assert_eq!(port_clashes(V3, unit).await, none);
+    assert_eq!(port_clashes(V3, unit).await, [""; 0]);
 }

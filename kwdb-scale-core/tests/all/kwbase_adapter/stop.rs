@@ -103,63 +103,78 @@ async fn stop_with_replies(program: &str, status: Option<&str>, count: &str) -> 
     Kwbase::new(Arc::new(mock), hosts).unwrap().stop(&stop_request()).await
 }
 
+struct Status {
+    address: &'static str,
+    is_marked: bool,
+}
+
+/// Returns the output of `node status`. The quoted comma in its locality must not shift the later columns.
+fn status_of_node_4(Status { address, is_marked }: Status) -> String {
+    format!(
+        r#"id,address,locality,is_decommissioning,is_draining
+4,{address},"a=1,b=2",{is_marked},false
+"#
+    )
+}
+
+async fn assert_stop_fails_without_quit(
+    status: Option<&str>,
+    count: &str,
+    kind: PortErrorKind,
+    reason: &str,
+) {
+    let dir = tempfile::tempdir().unwrap();
+    let program = write_fake_kwbase(dir.path());
+
+    let error = stop_with_replies(&program, status, count).await.unwrap_err();
+
+    assert_eq!(error.kind(), kind, "{}", error.chain());
+    let text = error.to_string();
+    assert!(text.starts_with("kwbase quit on n1: nothing was stopped: ") && text.contains(reason), "{text}");
+    assert!(!std::path::Path::new(&format!("{program}.quit")).exists(), "quit ran although {reason}");
+}
+
 /// A node may be recommissioned after the last confirmation, so the stop checks again. A fake kwbase that
 /// replies from files plays the remaining member.
 #[tokio::test]
-async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
-    // The quoted comma in the locality must not shift the later columns.
-    let marked = r#"id,address,locality,is_decommissioning,is_draining
-4,n4:26257,"a=1,b=2",true,false
-"#;
+async fn stop_does_not_quit_unless_a_remaining_member_confirms_that_the_node_is_marked_and_empty() {
+    let marked = status_of_node_4(Status { address: "n4:26257", is_marked: true });
+    let recommissioned = status_of_node_4(Status { address: "n4:26257", is_marked: false });
+    let moved = status_of_node_4(Status { address: "n5:26257", is_marked: true });
+    let empty = progress_table(&[marked_with_replicas(NodeId(4), 0)]);
+    let refilled = progress_table(&[marked_with_replicas(NodeId(4), 3)]);
+    let empty_but_unmarked = progress_table(&[unmarked_with_replicas(NodeId(4), 0)]);
+
+    // `status` is the output of `node status`, and `count` that of `node decommission`.
+    for (status, count, reason) in [
+        (&recommissioned, &empty, "node 4 is not marked as decommissioning ('false')"),
+        (&moved, &empty, "a remaining member knows node 4 at 'n5:26257'"),
+        (&String::new(), &empty, "a remaining member knows node 4 at ''"),
+        (&marked, &refilled, "a remaining member counts '3' replicas on node 4"),
+        (&marked, &empty_but_unmarked, "by the count node 4 is not marked"),
+    ] {
+        assert_stop_fails_without_quit(Some(status), count, PortErrorKind::Denied, reason).await;
+    }
+}
+
+#[tokio::test]
+async fn stop_does_not_quit_if_the_nodes_status_cannot_be_read() {
+    let status_fails = None;
+    let empty = progress_table(&[marked_with_replicas(NodeId(4), 0)]);
+
+    let reason = "a remaining member did not report the status of node 4";
+    assert_stop_fails_without_quit(status_fails, &empty, PortErrorKind::Unreachable, reason).await;
+}
+
+#[tokio::test]
+async fn stop_quits_a_node_that_is_confirmed_as_marked_and_empty() {
+    let marked = status_of_node_4(Status { address: "n4:26257", is_marked: true });
     let empty = progress_table(&[marked_with_replicas(NodeId(4), 0)]);
     let dir = tempfile::tempdir().unwrap();
     let program = write_fake_kwbase(dir.path());
     let quit_log = format!("{program}.quit");
 
-    let recommissioned = r#"id,address,locality,is_decommissioning,is_draining
-4,n4:26257,"a=1,b=2",false,false
-"#;
-    let moved = marked.replace("n4:26257", "n5:26257");
-    let status_fails = None;
-    let refilled = progress_table(&[marked_with_replicas(NodeId(4), 3)]);
-    let empty_but_unmarked = progress_table(&[unmarked_with_replicas(NodeId(4), 0)]);
-
-    // `status` is the output of `node status`, and `count` that of `node decommission`.
-    for (status, count, kind, words) in [
-        (
-            Some(recommissioned),
-            &empty,
-            PortErrorKind::Denied,
-            "node 4 is not marked as decommissioning ('false')",
-        ),
-        (
-            Some(moved.as_str()),
-            &empty,
-            PortErrorKind::Denied,
-            "a remaining member knows node 4 at 'n5:26257'",
-        ),
-        (Some(marked), &refilled, PortErrorKind::Denied, "a remaining member counts '3' replicas on node 4"),
-        (Some(marked), &empty_but_unmarked, PortErrorKind::Denied, "by the count node 4 is not marked"),
-        (Some(""), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at ''"),
-        (
-            status_fails,
-            &empty,
-            PortErrorKind::Unreachable,
-            "a remaining member did not report the status of node 4",
-        ),
-    ] {
-        let error = stop_with_replies(&program, status, count).await.unwrap_err();
-
-        assert_eq!(error.kind(), kind, "{}", error.chain());
-        let text = error.to_string();
-        assert!(
-            text.starts_with("kwbase quit on n1: nothing was stopped: ") && text.contains(words),
-            "{text}"
-        );
-        assert!(!std::path::Path::new(&quit_log).exists(), "quit ran although {words}");
-    }
-
-    stop_with_replies(&program, Some(marked), &empty).await.unwrap();
+    stop_with_replies(&program, Some(&marked), &empty).await.unwrap();
     let quit = std::fs::read_to_string(&quit_log).unwrap();
     // The drain gets 45 s of the request's deadline of 60 s.
     assert_eq!(quit, "quit --drain-wait=45000ms --host=n4:26257 --insecure\n");
@@ -195,10 +210,12 @@ fn connection_refused() -> CommandOutput {
 
 /// `stop_given` stops node 4, given the output of `kwbase quit` and the result of inspecting the node's host.
 #[tokio::test]
-async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
+async fn stop_succeeds_if_the_node_refuses_connections_and_its_host_shows_no_listener() {
     stop_given(connection_refused(), Ok(host_listening_on(OTHER_PORT))).await.unwrap();
+}
 
-    // A timeout proves nothing.
+#[tokio::test]
+async fn stop_fails_if_quit_times_out_and_the_host_is_unreachable() {
     let timed_out = failed(
         r#"ERROR: cannot dial server.
 
@@ -210,8 +227,10 @@ Failed running "quit"
         stop_given(timed_out, unreachable_host()).await.unwrap_err().kind(),
         PortErrorKind::Unreachable
     );
+}
 
-    // The stop fails if the node's host still shows a listener, or is unreachable.
+#[tokio::test]
+async fn a_refused_connection_is_no_proof_of_a_stop_if_the_host_shows_a_listener_or_is_unreachable() {
     for host_reply in [Ok(host_listening_on(NODE_PORT)), unreachable_host()] {
         let error = stop_given(connection_refused(), host_reply).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Unreachable);
@@ -257,20 +276,23 @@ fn looks_for_a_process_only_on_a_configured_host() {
     assert!(!kwbase.looks_on(&"n9".into()));
 }
 
+/// A node's host cannot report if it is unknown, is not configured, or has no socket table.
 #[tokio::test]
 async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report() {
+    let unknown = None;
+    let not_configured = Some(HostName::from("n9"));
+    let without_socket_table = Some(HostName::from("n4"));
+    let hosts = [unknown, not_configured, without_socket_table];
+
     for (answer, state) in [
         (Ok(PortState::Open), ProcessState::Running),
         (Ok(PortState::Closed), ProcessState::Stopped),
         (Ok(PortState::NoAnswer), ProcessState::Unknown),
         (Err(PortError::new(PortErrorKind::Unreachable, "no")), ProcessState::Unknown),
     ] {
-        let unknown = None;
-        let not_configured = Some(HostName::from("n9"));
-        let configured = Some(HostName::from("n4"));
-        for host in [unknown, not_configured, configured] {
+        for host in hosts.clone() {
             let mut mock = MockHostTransport::new();
-            // The host reports no socket table, as on a system other than Linux.
+            // If n4 is asked, it reports no socket table, as on a system other than Linux.
             mock.expect_run().returning(|_, _| Ok(succeeded(&reply(&["E"]))));
             // The gateway's host n1 probes the port of node 4.
             let probed = answer.clone();
