@@ -50,6 +50,13 @@ fn a_later_scale_in_stops_a_node_that_was_left_drained() {
     assert_eq!((stop.members_before, stop.members_after), (4, 4));
     let steps: Vec<&str> = stop.steps.iter().map(|s| s.name()).collect();
     assert_eq!(steps, ["mark", "await-empty", "stop", "verify"]);
+}
+
+#[test]
+fn a_scale_in_without_a_stop_has_nothing_to_do_for_a_marked_and_empty_node() {
+    let mut cluster = Cluster::new(5);
+    cluster.mark(5);
+    cluster.empty(5);
 
     let leave = Options { finish: Finish::LeaveDrained, ..Options::default() };
     assert!(plan_for(&cluster, scale_in(&[5]), leave).is_empty(), "node 5 is already marked and empty");

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::execute::{Cancel, ObserveOptions, Operation, Ports, observe};
+use kwdb_scale_core::execute::{Cancel, ExecuteError, ObserveOptions, Operation, Ports, observe};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{FactSource, NodeLifecycle};
 
@@ -22,18 +22,19 @@ fn operations_can_be_spawned() {
 
     let _advance = |operation: &mut Operation| assert_send(operation.advance(Duration::from_secs(1)));
 
-    let _begin_or_undo = |plan: Plan, ports: Ports, undo: bool| {
+    let _begin = |plan: Plan, ports: Ports| {
         assert_spawnable(async move {
-            let mut operation = if undo {
-                Operation::resume(ports).await?
-            } else {
-                let no_consent = None;
-                Operation::begin_with_consent(plan, ports, no_consent).await?
-            };
-            if undo {
-                operation.canceller().cancel(Cancel::Undo);
-            }
-            Ok::<_, kwdb_scale_core::execute::ExecuteError>(operation.run().await)
+            let no_consent = None;
+            let mut operation = Operation::begin_with_consent(plan, ports, no_consent).await?;
+            Ok::<_, ExecuteError>(operation.run().await)
+        });
+    };
+
+    let _undo = |ports: Ports| {
+        assert_spawnable(async move {
+            let mut operation = Operation::resume(ports).await?;
+            operation.canceller().cancel(Cancel::Undo);
+            Ok::<_, ExecuteError>(operation.run().await)
         });
     };
 

@@ -363,6 +363,11 @@ fn removals_of_marked_nodes_that_the_checks_accept_pass_the_checker() {
     assert_each_seen_at_least(100, &["in", "refused"], &seen);
 }
 
+fn is_refused(recipe: Recipe) -> bool {
+    let cluster_count = 1;
+    assert_plans_valid_and_count_kinds(Just(recipe), cluster_count).contains_key("refused")
+}
+
 #[test]
 fn host_at_the_sql_address_of_a_dead_member_is_refused() {
     let recipe = Recipe {
@@ -374,11 +379,7 @@ fn host_at_the_sql_address_of_a_dead_member_is_refused() {
         options: Options::default(),
     };
 
-    // This plans the recipe once. The key of the result is the plan's kind, or "refused".
-    let cluster_count = 1;
-    let seen = assert_plans_valid_and_count_kinds(Just(recipe), cluster_count);
-
-    assert!(seen.contains_key("refused"));
+    assert!(is_refused(recipe));
 }
 
 /// If the ids were equal, the other tests would not notice code that confuses a store with its node.

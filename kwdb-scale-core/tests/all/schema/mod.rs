@@ -89,10 +89,12 @@ fn events_match_their_schema() {
     }
 }
 
-#[test]
-fn unknown_fields_are_allowed() {
-    let future_value = || json!({"a newer": ["library", "wrote", "this"]});
+fn future_value() -> Value {
+    json!({"a newer": ["library", "wrote", "this"]})
+}
 
+#[test]
+fn a_plan_may_have_unknown_fields() {
     let mut plan = serde_json::to_value(&sample_plans()[SCALE_IN_SAMPLE]).unwrap();
     for place in [
         "",
@@ -110,7 +112,10 @@ fn unknown_fields_are_allowed() {
     plan["steps"][0]["mark"]["future"] = future_value();
     assert_valid_despite_unknown_field("plan", &plan);
     assert_eq!(serde_json::from_value::<Plan>(plan).unwrap(), sample_plans()[SCALE_IN_SAMPLE]);
+}
 
+#[test]
+fn an_observation_may_have_unknown_fields() {
     let first = &sample_observations()[0];
     let mut observation = serde_json::to_value(first).unwrap();
     for place in [
@@ -125,11 +130,17 @@ fn unknown_fields_are_allowed() {
     }
     assert_valid_despite_unknown_field("observation", &observation);
     assert_eq!(Observation::from_json(&observation.to_string()).unwrap(), *first);
+}
 
+#[test]
+fn a_journal_line_may_have_unknown_fields() {
     let mut line = journal_lines().pop().unwrap();
     line["future"] = future_value();
     assert_valid_despite_unknown_field("journal", &line);
+}
 
+#[test]
+fn an_event_may_have_unknown_fields() {
     let mut event = event_lines().remove(0);
     event["future"] = future_value();
     assert_valid_despite_unknown_field("event", &event);
@@ -137,7 +148,7 @@ fn unknown_fields_are_allowed() {
 }
 
 #[test]
-fn another_major_version_is_refused() {
+fn schemas_and_readers_refuse_another_major_version() {
     let mut samples = BTreeMap::from([
         ("plan", serde_json::to_value(&sample_plans()[0]).unwrap()),
         ("observation", serde_json::to_value(&sample_observations()[0]).unwrap()),
@@ -159,18 +170,17 @@ fn another_major_version_is_refused() {
     let event = Progress::from_json(&samples["event"].to_string());
     assert!(matches!(event, Err(ReadError::Schema { .. })));
 
-    let without_version = Observation::from_json("{}");
-    assert!(
-        matches!(without_version, Err(ReadError::Shape { .. })),
-        "a document without a version is malformed"
-    );
-
     let line = format!("{}\n", samples["journal"]);
     assert!(matches!(journal::decode(&line), Err(journal::CodecError::Schema { .. })));
 }
 
 #[test]
-fn schemas_reject_invalid_documents() {
+fn a_document_without_a_version_is_malformed() {
+    assert!(matches!(Observation::from_json("{}"), Err(ReadError::Shape { .. })));
+}
+
+#[test]
+fn the_schema_rejects_invalid_plans() {
     let good = serde_json::to_value(&sample_plans()[SCALE_IN_SAMPLE]).unwrap();
     type Edit = fn(&mut Value);
     let breaking_edits: [(&str, Edit); 8] = [
@@ -190,16 +200,24 @@ fn schemas_reject_invalid_documents() {
         edit(&mut value);
         assert!(!faults("plan", &value, LENIENT).is_empty(), "the schema accepts {what}");
     }
+}
 
+#[test]
+fn the_schema_rejects_a_fact_that_is_not_wrapped_in_known_or_unknown() {
     let mut observation = serde_json::to_value(&sample_observations()[0]).unwrap();
-    // A fact must be wrapped in `known` or `unknown`.
     observation["nodes"]["1"]["draining"] = json!(false);
     assert_invalid("observation", &observation);
+}
 
+#[test]
+fn the_schema_rejects_a_journal_line_with_an_empty_checksum() {
     let mut line = journal_lines().remove(0);
-    // The checksum must not be empty.
     line["sum"] = json!("");
     assert_invalid("journal", &line);
+}
+
+#[test]
+fn the_schema_rejects_an_event_without_its_required_fields() {
     // The fields `of` and `what` are missing.
     assert_invalid("event", &json!({"event": "step_started", "step": 1}));
 }

@@ -131,18 +131,23 @@ fn valid_plans_break_no_rule() {
     }
 }
 
-/// Each `world` is a valid plan with its observation. `constrain` adds a table partition with these zone
-/// constraints and a replica on each leaving node.
+/// A `world` is a valid plan with its observation. `constrain` adds a table partition with these zone
+/// constraints and a replica on each leaving node. Each node has its own region.
 #[test]
 fn constraints_that_need_no_leaving_node_break_no_rule() {
     let mut world = scale_in();
-    // Nodes 5 and 6 leave, and excluding them is what KWDB's manual advises. Node 9 is already removed.
+    // Nodes 5 and 6 leave, and excluding them is what KWDB's manual advises.
     constrain(&mut world, "'[-region=NODE5, -region=NODE6]'");
+    // Node 9 was removed earlier, and the checker ignores store attributes such as `ssd`.
     constrain(&mut world, "'{+region=NODE9: 1}'");
     constrain(&mut world, "'[+ssd]'");
     assert_breaks_no_rule(&world);
+}
 
-    // Two nodes satisfy this constraint both before and after the change.
+/// The valid plan replaces node 4 of four. Nodes 1 and 4 meet the constraint before it, and node 1 and the
+/// new node afterwards.
+#[test]
+fn a_constraint_that_as_many_nodes_meet_after_a_replacement_breaks_no_rule() {
     let mut world = replace();
     constrain(&mut world, "'[-region=NODE2, -region=NODE3]'");
     assert_breaks_no_rule(&world);
@@ -169,22 +174,28 @@ fn a_single_gateway_breaks_no_rule_if_only_one_member_is_live() {
     for n in [2, 3] {
         node(&mut world, n).is_live = Fact::Known(false);
     }
+
+    // Keep only node 1, both as a gateway and in the new node's `--join` list.
     world.plan.gateways.truncate(1);
     join_mut(&mut world, single_replica_out::JOIN).join.truncate(1);
     world.recompute_id();
     assert_breaks_no_rule(&world);
 }
 
-/// The valid plan's cluster has a removed node. Here that node is decommissioning and empty, but still runs.
-/// It is changed both in the observation and in the `fingerprint`, the plan's copy of the facts.
+/// Besides the nodes that the valid plan removes, the cluster has one that is decommissioning and empty, but
+/// still runs.
 #[test]
 fn a_node_that_was_left_drained_earlier_breaks_no_rule() {
     let mut world = scale_in();
-    node(&mut world, REMOVED_NODE).class = NodeClass::Leaving;
-    node(&mut world, REMOVED_NODE).replicas = Fact::Known(0);
+    // The fixture's removed node takes that role.
+    let drained = REMOVED_NODE;
+    node(&mut world, drained).class = NodeClass::Leaving;
+    node(&mut world, drained).replicas = Fact::Known(0);
+
+    // The `fingerprint`, the plan's copy of the facts, must agree with the observation.
     let mut fingerprint = world.plan.fingerprint.nodes[&NodeId(1)].clone();
     fingerprint.class = NodeClass::Leaving;
-    world.plan.fingerprint.nodes.insert(NodeId(REMOVED_NODE), fingerprint);
+    world.plan.fingerprint.nodes.insert(NodeId(drained), fingerprint);
     world.recompute_id();
     assert_breaks_no_rule(&world);
 }
@@ -264,9 +275,9 @@ fn rules_that_need_an_observation_are_skipped_without_one() {
 }
 
 #[test]
-fn a_violation_names_step_and_source() {
+fn a_violation_names_its_rule_its_step_and_the_passage_of_kwdbs_manual() {
     let mut world = replace();
-    // Messages count steps from 1, so the stop becomes step 4.
+    // In the valid plan, step 4 waits until node 4 is empty, and step 5 stops it.
     world.plan.steps.swap(replace::AWAIT_EMPTY, replace::STOP);
     world.recompute_id();
 
