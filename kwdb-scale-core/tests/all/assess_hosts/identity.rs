@@ -1,9 +1,14 @@
 //! Tests which machine is believed for a host. The case `systemd_wrong_machine_answers` tries each command.
 
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::host_facts::{LocalNetwork, StoreContent, StoreFacts};
 use kwdb_scale_core::observation::Mismatch;
+use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::topology::NodeId;
 
-use super::*;
+use super::STORE;
+use crate::support::{Cluster, assess, scale_out, uninspected_host};
+use crate::support_machine::machine;
 
 /// Whether a machine is the wanted host, that of no known node, or that of another node.
 #[derive(Debug, PartialEq)]

@@ -1,6 +1,16 @@
 //! Tests the checks on old data in the stores of new hosts.
 
-use super::*;
+use kwdb_scale_core::assess::{Choice, Finding};
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, StoreContent, StoreFacts};
+use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::request::OldData;
+use kwdb_scale_core::rows::RangeKind;
+use kwdb_scale_core::topology::Address;
+
+use super::{NEW_HOST, Scene, assert_contains_all};
+use crate::support::{Cluster, address, assess, host, plan, scale_out};
 
 /// The host that joins again after its node, which had the same number, was removed.
 const OLD_HOST: u32 = 5;

@@ -1,6 +1,22 @@
 //! Tests the checks on the units and containers that start and stop nodes.
 
-use super::*;
+use kwdb_scale_core::assess::Severity;
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::host_facts::{
+    Container, DirectoryHold, DirectoryUser, Machine, NodeProcess, Rights, StoreContent, StoreFacts, Unit,
+    Writable,
+};
+use kwdb_scale_core::owner::{Described, Owner, StartLine};
+use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::request::Finish;
+use kwdb_scale_core::topology::StartMode;
+
+use super::{
+    NEW_HOST, STORE, Scene, absent, active_unit, assert_contains_all, assert_refusal, deploy_script_with,
+    inactive_unit, new_host_configuration, start_line_joining,
+};
+use crate::support::{address, assess, replace, scale_in, scale_out};
+use crate::support_machine::process;
 
 /// Gives the new host an inactive unit with this command line. `None` means that the unit does not report it.
 fn set_unit_command(scene: &mut Scene, starts: Option<StartLine>) {
