@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn creates_the_same_files_as_kwbase_cert() {
+    fn creates_the_files_of_kwbase_cert_only_once() {
         let tmp = tempfile::tempdir().unwrap();
         let dir = tmp.path().join("certs");
         let hosts = ["127.0.0.1", "localhost"];
@@ -340,12 +340,12 @@ mod tests {
         create(&dir, &hosts, &users).unwrap();
         create_client(&dir, "alice").unwrap();
 
-        assert_common_names_and_key_files(&dir);
+        assert_each_owner_has_a_certificate_and_a_private_key(&dir);
         assert_certificates_identify_the_ca_key(&dir);
         assert_second_creation_is_refused(&dir);
     }
 
-    fn assert_common_names_and_key_files(dir: &Path) {
+    fn assert_each_owner_has_a_certificate_and_a_private_key(dir: &Path) {
         for (file, name) in
             [("ca", "KWDB CA"), ("node", "node"), ("client.root", "root"), ("client.alice", "alice")]
         {

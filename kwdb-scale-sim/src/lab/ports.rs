@@ -135,8 +135,11 @@ mod tests {
         let last_node_index = 20;
         assert_eq!(of_node(block, last_node_index).unwrap().last(), Some(&(block + 63)));
         assert_eq!(of_node(block, last_node_index + 1), None);
-        let too_many_nodes = 22;
-        assert!(find_block(too_many_nodes).is_err());
+    }
+
+    #[test]
+    fn no_block_is_found_for_more_than_21_nodes() {
+        assert!(find_block(22).is_err());
     }
 
     #[test]

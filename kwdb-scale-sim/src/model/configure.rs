@@ -332,14 +332,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_validated_and_normalized() {
+    fn unknown_setting_is_rejected() {
         let mut cluster = Cluster::new(crate::model::Config::default());
         assert!(cluster.set_setting("no.such", "1").is_err());
+    }
+
+    #[test]
+    fn duration_below_the_minimum_is_rejected() {
+        let mut cluster = Cluster::new(crate::model::Config::default());
+        // KWDB's minimum for this setting is 75 s.
+        assert!(cluster.set_setting("server.time_until_store_dead", "10s").is_err());
+    }
+
+    #[test]
+    fn values_of_settings_are_normalized() {
+        let mut cluster = Cluster::new(crate::model::Config::default());
 
         cluster.set_setting("server.time_until_store_dead", "75s").unwrap();
         assert_eq!(cluster.setting("server.time_until_store_dead"), Some("1m15s"));
-        // KWDB's minimum for this setting is 75 s.
-        assert!(cluster.set_setting("server.time_until_store_dead", "10s").is_err());
 
         cluster.set_setting("kv.allocator.ts_consider_rebalance.enabled", "off").unwrap();
         assert!(!cluster.is_setting_on("kv.allocator.ts_consider_rebalance.enabled"));

@@ -367,8 +367,8 @@ mod tests {
     use crate::memory::World;
     use crate::model::{Cluster, EnqueueRun};
 
-    fn run_to_end(cluster: &mut Cluster, via: &Address, job: &Enqueue) -> Vec<EnqueueRun> {
-        let mut runs = cluster.enqueue_range(via, job).unwrap();
+    fn run_to_end(cluster: &mut Cluster, gateway: &Address, job: &Enqueue) -> Vec<EnqueueRun> {
+        let mut runs = cluster.enqueue_range(gateway, job).unwrap();
         for _ in 0..2_000 {
             cluster.advance(Duration::from_millis(10));
             for run in &mut runs {
@@ -383,7 +383,7 @@ mod tests {
 
     struct Scene {
         world: World,
-        via: Address,
+        gateway: Address,
         /// A request to the leaseholder of a range with three replicas.
         job: Enqueue,
         /// The index of that range.
@@ -395,7 +395,7 @@ mod tests {
     /// Starts four nodes, and prepares a request for a range that has replicas on three of them.
     fn four_nodes() -> Scene {
         let world = World::started(4);
-        let via = world.hosts()[0].address.clone();
+        let gateway = world.hosts()[0].address.clone();
         let cluster = world.cluster();
 
         let index = cluster.ranges.iter().rposition(|range| range.voters.len() == 3).unwrap();
@@ -410,20 +410,22 @@ mod tests {
             skip_should_queue: true,
         };
         drop(cluster);
-        Scene { world, via, job, range: index, free }
+        Scene { world, gateway, job, range: index, free }
     }
 
+    /// A finished change alters the descriptor of its range. A request that was planned from the old
+    /// descriptor must then fail.
     #[test]
     fn request_fails_when_another_change_finishes_first() {
         // `job` asks the leaseholder to process `range`, which has a replica on every store but `free`.
-        let Scene { world, via, job, range, free } = four_nodes();
+        let Scene { world, gateway, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
         let no_store_to_remove = None;
         let no_waiting_queue = None;
         // Another request has just begun to add a replica on the one store that has none.
         cluster.begin_change(range, free, no_store_to_remove, no_waiting_queue);
 
-        let runs = run_to_end(&mut cluster, &via, &job);
+        let runs = run_to_end(&mut cluster, &gateway, &job);
 
         // Only the leaseholder was asked, so there is one run. `ended` holds its error message.
         let error = runs[0].ended.clone().unwrap();
@@ -436,16 +438,16 @@ mod tests {
     #[test]
     fn request_moves_a_replica_off_a_leaving_node_without_the_scanner() {
         // `job` asks the leaseholder to process `range`, which has a replica on every store but `free`.
-        let Scene { world, via, job, range, free } = four_nodes();
+        let Scene { world, gateway, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder;
         let follower =
             cluster.ranges[range].voters.iter().copied().find(|store| Some(*store) != holder).unwrap();
         let leaving = cluster.node_of(follower).unwrap();
-        cluster.decommission(&via, &[leaving]).unwrap();
+        cluster.decommission(&gateway, &[leaving]).unwrap();
 
         let begun = cluster.now();
-        let runs = run_to_end(&mut cluster, &via, &job);
+        let runs = run_to_end(&mut cluster, &gateway, &job);
 
         // An empty error means success.
         assert_eq!(runs[0].ended.as_deref(), Some(""), "{runs:?}");
@@ -475,18 +477,18 @@ mod tests {
 
     #[test]
     fn request_to_a_dead_node_reports_a_dial_error() {
-        let Scene { world, via, job, .. } = four_nodes();
+        let Scene { world, gateway, job, .. } = four_nodes();
         let mut cluster = world.cluster();
         let down = cluster.member(NodeId(4)).unwrap().address.clone();
         cluster.kill_node(&down);
 
         let error =
-            cluster.enqueue_range(&via, &Enqueue { node: Some(NodeId(4)), ..job.clone() }).unwrap_err();
+            cluster.enqueue_range(&gateway, &Enqueue { node: Some(NodeId(4)), ..job.clone() }).unwrap_err();
         assert!(error.to_string().starts_with("initial connection heartbeat failed: "), "{error}");
 
         // A request to all nodes succeeds as a whole, and has the error in the dead node's run.
         let all_nodes = None;
-        let runs = cluster.enqueue_range(&via, &Enqueue { node: all_nodes, ..job }).unwrap();
+        let runs = cluster.enqueue_range(&gateway, &Enqueue { node: all_nodes, ..job }).unwrap();
         let error = runs.iter().find(|run| run.node == NodeId(4)).unwrap().ended.clone().unwrap();
         let text_before_status = "failed to dial into node 4 (";
         assert!(error.starts_with(text_before_status), "{error}");

@@ -149,19 +149,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_constraints_as_list_and_as_map() {
+    fn parses_constraints_as_a_list() {
         let list = parse_constraints("[-region=NODE3]").unwrap();
         assert!(list[0].prohibited);
         assert!(list[0].replicas.is_none(), "only a map gives numbers of replicas");
+        assert_eq!(parse_constraints("[]"), Some(Vec::new()));
+    }
+
+    #[test]
+    fn prohibiting_constraint_allows_only_other_regions() {
+        let list = parse_constraints("[-region=NODE3]").unwrap();
         let no_attributes = None;
         assert!(!list[0].allows(&"region=NODE3".into(), no_attributes));
         assert!(list[0].allows(&"region=NODE1".into(), no_attributes));
+    }
 
+    #[test]
+    fn parses_constraints_as_a_map_with_numbers_of_replicas() {
         let map = parse_constraints(r#"{"+region=NODE1": 1, "+region=NODE2": 2}"#).unwrap();
         assert_eq!(map[1].replicas, Some(2));
+    }
 
-        assert_eq!(parse_constraints("region"), None, "neither a list nor a map");
-        assert_eq!(parse_constraints("[]"), Some(Vec::new()));
+    #[test]
+    fn rejects_constraints_that_are_neither_a_list_nor_a_map() {
+        assert_eq!(parse_constraints("region"), None);
     }
 
     #[test]

@@ -261,21 +261,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encodes_errors_and_rows_like_kwdb() {
+    fn encodes_an_error_like_kwdb() {
         // Recorded from KWDB V3.2.1, without the fields F, L and R, which give the location in its source.
         let mut out = Out::default();
         out.error(&SqlError::new("57P01", "server is not accepting clients"));
+        // The type E and the length come first, and then the fields: severity (S), code (C) and message (M).
         assert_eq!(out.bytes(), b"E\0\0\0\x34SERROR\0C57P01\0Mserver is not accepting clients\0\0");
+    }
 
-        // One line for each message: `RowDescription`, `DataRow` and `CommandComplete`.
+    #[test]
+    fn encodes_a_row_like_kwdb() {
         let mut out = Out::default();
         out.reply(&Reply::value("version", "KaiwuDB"));
-        assert_eq!(
-            out.bytes(),
-            b"T\0\0\0\x20\0\x01version\0\0\0\0\0\0\0\0\0\0\x19\xff\xff\xff\xff\xff\xff\0\0\
-              D\0\0\0\x11\0\x01\0\0\0\x07KaiwuDB\
-              C\0\0\0\x0dSELECT 1\0"
-        );
+
+        // Each message begins with a letter for its type, and four bytes of length.
+        let text_column_named_version: &[u8] =
+            b"T\0\0\0\x20\0\x01version\0\0\0\0\0\0\0\0\0\0\x19\xff\xff\xff\xff\xff\xff\0\0";
+        let data_row = b"D\0\0\0\x11\0\x01\0\0\0\x07KaiwuDB";
+        let command_complete = b"C\0\0\0\x0dSELECT 1\0";
+        assert_eq!(out.bytes(), [text_column_named_version, data_row, command_complete].concat());
     }
 
     #[test]
@@ -285,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parses_startup_messages_and_rejects_malformed_ones() {
+    async fn parses_startup_messages() {
         // A message begins with four bytes of length and four of a code, here `SSL_REQUEST`.
         let mut ssl: &[u8] = &[0, 0, 0, 8, 4, 0xd2, 0x16, 0x2f];
         assert_eq!(read_startup(&mut ssl).await.unwrap(), Startup::Ssl);
@@ -294,7 +298,11 @@ mod tests {
         let mut session: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0root\0a\0b\0\0\0";
         let Startup::Session(parameters) = read_startup(&mut session).await.unwrap() else { panic!() };
         assert_eq!(parameters, [("user".into(), "root".into()), ("a".into(), "b".into())]);
+    }
 
+    #[tokio::test]
+    async fn rejects_malformed_startup_messages() {
+        // A message must begin with four bytes of length and four of a code.
         let length_below_four: &[u8] = &[0, 0, 0, 3, 0];
         let huge_length: &[u8] = &[0xff; 12];
         let code_cut_short: &[u8] = &[0, 0, 0, 5, 0];

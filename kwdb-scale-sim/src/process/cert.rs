@@ -498,20 +498,21 @@ mod tests {
         ("bogus", 1, r#"unknown sub-command: "bogus""#),
     ];
 
-    /// Replays the commands of `RECORDED`, and compares their exit codes and errors. With `KWDB_SCALE_KWBASE`
-    /// set, a real kwbase must give the same results.
+    /// Replays a recorded session of `kwbase cert` that creates a CA, a node certificate and a client
+    /// certificate. Exit codes, errors and files must match. With `KWDB_SCALE_KWBASE` set, a real kwbase
+    /// replays it too.
     #[test]
-    fn cert_commands_match_the_recorded_output_of_kwbase() {
+    fn cert_commands_behave_like_those_of_kwbase() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().join("simulated").display().to_string();
         assert_replay_matches_recording(&root, run_command);
-        assert_created_files(&root);
+        assert_file_modes_and_issuer(&root);
         assert_list_refuses_a_key_that_the_group_can_read(&root);
 
         if let Some(kwbase) = std::env::var_os("KWDB_SCALE_KWBASE") {
             let root = tmp.path().join("real").display().to_string();
             assert_replay_matches_recording(&root, |args| run_real(Path::new(&kwbase), args));
-            assert_created_files(&root);
+            assert_file_modes_and_issuer(&root);
         }
     }
 
@@ -574,7 +575,7 @@ mod tests {
 
     /// Asserts the modes of the files that the recording leaves, and that the CA has issued the node's
     /// certificate.
-    fn assert_created_files(root: &str) {
+    fn assert_file_modes_and_issuer(root: &str) {
         for (file, mode) in
             [("ca.crt", 0o644), ("ca.key", 0o600), ("node.key", 0o600), ("client.root.key.pk8", 0o600)]
         {

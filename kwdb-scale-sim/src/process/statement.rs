@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_the_documented_health_query_and_rejects_other_statements() {
+    fn accepts_the_documented_health_query_only_unchanged() {
         // This is the health query from KWDB's page on scaling.
         let query = r"SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,
    sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated
@@ -381,6 +381,10 @@ FROM kwdb_internal.kv_store_status;";
 
         let with_condition = query.replace(';', " WHERE node_id < 4");
         assert_eq!(Statement::parse(&with_condition), None);
+    }
+
+    #[test]
+    fn rejects_unsupported_statements() {
         // The simulator knows only a fixed set of statements, so it rejects even valid SQL.
         for unknown in
             ["SELECT 2", "DROP TABLE app.kv", "ALTER TABLE app.kv CONFIGURE ZONE USING gc.ttlseconds = 9"]

@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     /// Returns the random number from which `free_subnet` takes these as the second and third octet.
-    fn proposing(octets: [u8; 2]) -> u64 {
+    fn random_number_for(octets: [u8; 2]) -> u64 {
         u64::from(u16::from_le_bytes(octets))
     }
 
@@ -297,14 +297,14 @@ default via 192.0.2.1 dev eth0
         // A subnet is 10.x.y, with a random x and y. Of these proposals, 10.1.1 and 10.127.255 lie in
         // 10.0.0.0/9, and 10.200.7 has a route of its own.
         let mut proposals = [[1, 1], [127, 255], [200, 7], [200, 8]].into_iter();
-        let draw = || proposals.next().map_or(0, proposing);
-        assert_eq!(free_subnet(&taken, draw), Some([10, 200, 8]));
+        let random_octets = || random_number_for(proposals.next().unwrap());
+        assert_eq!(free_subnet(&taken, random_octets), Some([10, 200, 8]));
     }
 
     #[test]
     fn subnet_comes_from_the_next_private_range_if_the_first_is_taken() {
         let taken = parse_prefixes("10.0.0.0/8");
-        let random_octets = || proposing([7, 5]);
+        let random_octets = || random_number_for([7, 5]);
 
         // The next private range is 172.16.0.0/12, whose second octet begins at 16.
         assert_eq!(free_subnet(&taken, random_octets), Some([172, 16 + 7, 5]));
@@ -314,7 +314,7 @@ default via 192.0.2.1 dev eth0
     fn no_subnet_is_chosen_if_every_address_is_taken() {
         let mask_that_matches_all = 0;
         let taken = [(u32::from(Ipv4Addr::UNSPECIFIED), mask_that_matches_all)];
-        let random_octets = || proposing([1, 0]);
+        let random_octets = || random_number_for([1, 0]);
 
         assert_eq!(free_subnet(&taken, random_octets), None);
     }
