@@ -93,7 +93,7 @@ async fn assert_survives_one_fault_in_each_action(scene: &Scene, calls: &BTreeMa
 }
 
 #[tokio::test]
-async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() {
+async fn scale_out_over_old_data_survives_one_fault_in_the_clearing() {
     let scene = Scene::rejoin_over_old_data().await;
     let calls = count_calls(&scene).await;
     assert_eq!(calls[&Call::ClearData], 1, "the faults below cover only the first clearing");
@@ -101,12 +101,16 @@ async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() 
     for fault in every_fault() {
         assert_survives_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
     }
+}
 
-    for n in 1..=calls[&Call::Inspect] {
-        // Each inspection gets one error, and the two kinds take turns.
-        let kinds = [PortErrorKind::Unreachable, PortErrorKind::CommandFailed];
-        let fault = Fault::Fail(kinds[n as usize % kinds.len()]);
-        assert_survives_fault(&scene, Call::Inspect, Which::Nth(n), fault).await;
+#[tokio::test]
+async fn scale_out_over_old_data_survives_an_error_in_any_inspection() {
+    let scene = Scene::rejoin_over_old_data().await;
+    let inspections = count_calls(&scene).await[&Call::Inspect];
+    let alternating_errors = [PortErrorKind::CommandFailed, PortErrorKind::Unreachable].into_iter().cycle();
+
+    for (n, kind) in (1..=inspections).zip(alternating_errors) {
+        assert_survives_fault(&scene, Call::Inspect, Which::Nth(n), Fault::Fail(kind)).await;
     }
 }
 
@@ -116,23 +120,25 @@ fn two_faults_for(sample: usize) -> [Fault; 2] {
     [sample, sample + 2].map(|n| faults[n % faults.len()].clone())
 }
 
+/// Picks about seven of the call numbers up to `count`, and pairs each with two faults.
+fn sample_of_faults(count: u32) -> impl Iterator<Item = (u32, Fault)> {
+    let step = (count / 7).max(1) as usize;
+    let call_numbers = (1..=count).step_by(step);
+    call_numbers.enumerate().flat_map(|(sample, n)| two_faults_for(sample).map(|fault| (n, fault)))
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn replace_survives_a_failed_or_delayed_read() {
-    const SAMPLES: u32 = 7;
     let scene = Scene::draining_replace_without_rebalancing().await;
     // A run without faults counts the calls.
     let mut clean = scene.new_trial();
     clean.run(&TestJournal::default()).await.unwrap();
 
-    // The reads are too many to try all. About seven of each kind get two faults each, in rotation.
+    // The reads are too many to try all.
     for call in [Call::Fetch, Call::Inspect] {
-        let count = clean.calls[&call];
-        let step = (count / SAMPLES).max(1) as usize;
-        for (sample, call_number) in (1..=count).step_by(step).enumerate() {
-            for fault in two_faults_for(sample) {
-                assert_survives_fault(&scene, call, Which::Nth(call_number), fault).await;
-            }
+        for (n, fault) in sample_of_faults(clean.calls[&call]) {
+            assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
         }
     }
 }

@@ -99,7 +99,8 @@ async fn replace_can_be_cancelled_or_undone_at_any_point() {
     assert_can_be_cancelled_everywhere(Scene::draining_replace_without_rebalancing().await).await;
 }
 
-/// Ctrl-C during an undo stops it, and a resume finishes it.
+/// The user asks for an undo in the middle of a replacement. As soon as the journal records that request, the
+/// user presses Ctrl-C (`Cancel::Leave`).
 #[tokio::test]
 async fn interrupted_undo_is_finished_by_a_resume() {
     let scene = Scene::draining_replace_without_rebalancing().await;

@@ -101,23 +101,34 @@ fn reports(stopped: &Stopped, line: &str) -> bool {
     stopped.evidence.iter().any(|evidence| evidence == line)
 }
 
+/// Every attempt to install fails before it writes a file, with an error that leaves no doubt of that.
 #[tokio::test]
-async fn failed_installation_reports_whether_certificates_may_have_been_replaced() {
+async fn installation_that_certainly_failed_reports_unchanged_certificates() {
     for old in [OldCertificates::None, OldCertificates::RootOnly] {
         let scene = Scene::scale_out_issuing_certificates(old).await;
 
-        // Only a lost connection leaves the result unknown.
-        for (kind, expected, unexpected) in [
-            (PortErrorKind::Malformed, UNCHANGED, MAYBE_REPLACED),
-            (PortErrorKind::Unreachable, UNCHANGED, MAYBE_REPLACED),
-            (PortErrorKind::ConnectionLost, MAYBE_REPLACED, UNCHANGED),
-        ] {
+        for kind in [PortErrorKind::Malformed, PortErrorKind::Unreachable] {
             let stopped = run_with_failing_installation(scene.new_trial(), Which::All, kind).await;
 
-            assert!(reports(&stopped, expected), "{kind:?}: {stopped:?}");
-            assert!(!reports(&stopped, unexpected), "{kind:?}: {stopped:?}");
+            assert!(reports(&stopped, UNCHANGED), "{kind:?}: {stopped:?}");
+            assert!(!reports(&stopped, MAYBE_REPLACED), "{kind:?}: {stopped:?}");
             assert!(!lists_temporary_files(&stopped), "{kind:?}: {stopped:?}");
         }
+    }
+}
+
+/// Every attempt to install fails before it writes a file, but the operation cannot know that.
+#[tokio::test]
+async fn lost_connection_reports_that_certificates_may_have_been_replaced() {
+    for old in [OldCertificates::None, OldCertificates::RootOnly] {
+        let scene = Scene::scale_out_issuing_certificates(old).await;
+
+        let stopped =
+            run_with_failing_installation(scene.new_trial(), Which::All, PortErrorKind::ConnectionLost).await;
+
+        assert!(reports(&stopped, MAYBE_REPLACED), "{stopped:?}");
+        assert!(!reports(&stopped, UNCHANGED), "{stopped:?}");
+        assert!(!lists_temporary_files(&stopped), "{stopped:?}");
     }
 }
 
@@ -312,7 +323,7 @@ fn certification_of(host: &HostName, tag: &str) -> Certification {
 
 /// Asserts that exactly `files` are left, for a reason that contains `part_of_reason`.
 #[track_caller]
-fn assert_left(remains: &Remains, files: &[&str], part_of_reason: &str) {
+fn assert_files_left_because(remains: &Remains, files: &[&str], part_of_reason: &str) {
     let Remains::Left { what, why } = remains else { panic!("{remains:?}") };
     assert_eq!(what.as_slice(), files);
     assert!(why.contains(part_of_reason), "{remains:?}");
@@ -381,7 +392,9 @@ async fn cleanup_keeps_the_files_of_an_interrupted_installation() {
     let mut half_installed = host_with_temporary_file();
     half_installed.facts.state = CertificateState::Half;
 
-    assert_left(&clean_up_after_installation(&half_installed).await, &[&temporary_file()], "being installed");
+    let remains = clean_up_after_installation(&half_installed).await;
+
+    assert_files_left_because(&remains, &[&temporary_file()], "being installed");
     assert_eq!(half_installed.successful_cleans(), 0);
 }
 
@@ -389,11 +402,11 @@ async fn cleanup_keeps_the_files_of_an_interrupted_installation() {
 async fn cleanup_keeps_the_archive_that_the_host_needs_to_join() {
     let present = vec!["kaiwudb_certs.tar.gz".to_owned()];
     let with_archive = AbandonedHost::with(&CertificateFacts { present, ..CertificateFacts::default() });
-    assert_left(
-        &clean_up_after_installation(&with_archive).await,
-        &["kaiwudb_certs.tar.gz on host n5"],
-        "join",
-    );
+
+    let remains = clean_up_after_installation(&with_archive).await;
+
+    let part_of_reason = "join";
+    assert_files_left_because(&remains, &["kaiwudb_certs.tar.gz on host n5"], part_of_reason);
     assert_eq!(with_archive.successful_cleans(), 0);
 }
 
@@ -401,14 +414,21 @@ async fn cleanup_keeps_the_archive_that_the_host_needs_to_join() {
 async fn cleanup_reports_a_host_that_it_cannot_inspect() {
     let unreachable =
         AbandonedHost { look_error: Some(PortErrorKind::Unreachable), ..host_with_temporary_file() };
-    assert_left(&clean_up_after_installation(&unreachable).await, &[], "could not be inspected: ");
+
+    let remains = clean_up_after_installation(&unreachable).await;
+
+    let no_known_files = [];
+    assert_files_left_because(&remains, &no_known_files, "could not be inspected: ");
     assert_eq!(unreachable.successful_cleans(), 0);
 }
 
 #[tokio::test]
 async fn cleanup_reports_a_file_that_it_may_not_remove() {
     let denying = AbandonedHost { clean_error: Some(PortErrorKind::Denied), ..host_with_temporary_file() };
-    assert_left(&clean_up_after_installation(&denying).await, &[&temporary_file()], "could not be removed: ");
+
+    let remains = clean_up_after_installation(&denying).await;
+
+    assert_files_left_because(&remains, &[&temporary_file()], "could not be removed: ");
     assert_eq!(denying.successful_cleans(), 0);
 }
 
@@ -416,6 +436,9 @@ async fn cleanup_reports_a_file_that_it_may_not_remove() {
 async fn cleanup_reports_a_file_that_outlives_its_removal() {
     // The removal reports success, but a second look still finds the file.
     let file_stays = AbandonedHost { keeps_leftovers: true, ..host_with_temporary_file() };
-    assert_left(&clean_up_after_installation(&file_stays).await, &[&temporary_file()], "still exists");
+
+    let remains = clean_up_after_installation(&file_stays).await;
+
+    assert_files_left_because(&remains, &[&temporary_file()], "still exists");
     assert_eq!(file_stays.successful_cleans(), 1);
 }

@@ -13,7 +13,7 @@ use crate::model_support::{freeze, thaw};
 
 /// Seconds after the start at which to inject an event: in the preflight, around the mark, in the middle,
 /// around the stop, and at the end.
-const EVENT_SECONDS: [u64; 9] = [0, 1, 3, 8, 20, 45, 70, 90, 110];
+const SECONDS_FROM_START_TO_END: [u64; 9] = [0, 1, 3, 8, 20, 45, 70, 90, 110];
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
@@ -37,10 +37,25 @@ fn kill_node(node: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
     }
 }
 
+/// If a node dies before the first action, the checks refuse the operation. Otherwise it must finish.
+async fn assert_done_or_refused_before_any_action(
+    trial: &Trial,
+    journal: &TestJournal,
+    end: &End,
+    case: &str,
+) {
+    if journal.has_any_intent().await {
+        trial.assert_done(end, case);
+    } else {
+        assert_eq!(stop_reason(end), Some(StopReason::Refused), "{case}");
+        trial.assert_no_rule_broken(case);
+    }
+}
+
 #[tokio::test]
-async fn scale_in_finishes_if_the_leaving_node_dies() {
+async fn death_of_the_leaving_node_does_not_stop_a_scale_in_that_has_acted() {
     let scene = Scene::remove_one_of_five().await;
-    for second in EVENT_SECONDS {
+    for second in SECONDS_FROM_START_TO_END {
         let case = format!("killed at {second} s");
         let mut trial = scene.new_trial();
         schedule_after(&trial, second, kill_node(5));
@@ -48,25 +63,19 @@ async fn scale_in_finishes_if_the_leaving_node_dies() {
         let journal = TestJournal::default();
         let end = trial.run(&journal).await.unwrap();
 
-        // If the node dies before the first action, the checks refuse the operation.
-        if journal.has_any_intent().await {
-            trial.assert_done(&end, &case);
-        } else {
-            assert_eq!(stop_reason(&end), Some(StopReason::Refused), "{case}");
-            trial.assert_no_rule_broken(&case);
-        }
+        assert_done_or_refused_before_any_action(&trial, &journal, &end, &case).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn scale_in_finishes_if_a_remaining_node_restarts() {
+async fn restart_of_a_remaining_node_does_not_stop_a_scale_in_that_has_acted() {
     let scene = Scene::remove_one_of_five().await;
     let gateway = 1;
     let other_member = 3;
     let seconds_down = 40;
 
-    for second in EVENT_SECONDS {
+    for second in SECONDS_FROM_START_TO_END {
         for victim in [gateway, other_member] {
             let case = format!("n{victim} restarted at {second} s");
             let mut trial = scene.new_trial();
@@ -76,22 +85,18 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
             let journal = TestJournal::default();
             let end = trial.run(&journal).await.unwrap();
 
-            // If the node dies before the first action, the checks refuse the operation.
-            if stop_reason(&end) == Some(StopReason::Refused) {
-                assert!(!journal.has_any_intent().await, "{case}");
-                continue;
-            }
-            trial.assert_done(&end, &case);
+            assert_done_or_refused_before_any_action(&trial, &journal, &end, &case).await;
         }
     }
 }
 
 /// Node 1, the gateway through which the operation reaches the cluster, dies at a different time in each run.
+/// Depending on that time, the operation is refused, stops until node 1 is back, or finishes.
 #[tokio::test]
 #[ignore = "slow"]
-async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
+async fn scale_in_is_safe_whenever_its_gateway_dies() {
     let scene = Scene::remove_one_of_five().await;
-    for second in EVENT_SECONDS {
+    for second in SECONDS_FROM_START_TO_END {
         let case = format!("gateway killed at {second} s");
         let mut trial = scene.new_trial();
         schedule_after(&trial, second, kill_node(1));
@@ -181,13 +186,13 @@ async fn assert_finishes_safely(trial: &mut Trial, case: &str) {
 #[tokio::test]
 async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     let scene = Scene::remove_one_of_five().await;
-    // The stop is due after about 81 s. Every new node starts at least a second before or after that, because
-    // one that joins in the last second cannot be seen in time.
-    for (killed_at, delay) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
-        let case = format!("killed at {killed_at} s, a new node starts there {delay} s later");
+    // The operation would stop node 5 after about 81 s. It cannot notice a node that joins in the last second
+    // before that, so no case starts the new node then.
+    for (killed_at, start_delay) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
+        let case = format!("killed at {killed_at} s, a new node starts there {start_delay} s later");
         let mut trial = scene.new_trial();
         schedule_after(&trial, killed_at, kill_node(5));
-        schedule_after(&trial, killed_at + delay, start_new_node_on_host_5());
+        schedule_after(&trial, killed_at + start_delay, start_new_node_on_host_5());
 
         assert_finishes_safely(&mut trial, &case).await;
 

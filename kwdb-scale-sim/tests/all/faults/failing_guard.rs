@@ -67,7 +67,7 @@ fn is_shrinking(trial: &Trial) -> bool {
 
 /// The waits between attempts grow, so there are few of them.
 #[track_caller]
-fn assert_few_attempts(trial: &Trial) {
+fn assert_fewer_than_15_attempts(trial: &Trial) {
     let attempt_limit = 15;
     assert!(trial.calls[&Call::Recommission] < CALLS_PER_ATTEMPT * attempt_limit, "too many attempts");
 }
@@ -76,7 +76,7 @@ fn assert_few_attempts(trial: &Trial) {
 /// Every such call fails, and the guard gives up after `STALL_MINUTES`, the policy's `stall_after`.
 #[tokio::test]
 async fn guard_retries_a_failing_recommission_until_the_stall_time() {
-    // `Unreachable` is transient, so it does not count as a failed action.
+    // `Unreachable` is transient, so it counts as an unmet condition (`GateClosed`), not as a failed action.
     for (kind, reason) in [(Unreachable, StopReason::GateClosed), (Denied, StopReason::ActFailed)] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let (stopped, minutes_taken) =
@@ -84,7 +84,7 @@ async fn guard_retries_a_failing_recommission_until_the_stall_time() {
 
         assert_eq!((stopped.reason, minutes_taken), (reason, STALL_MINUTES), "{stopped:?}");
         assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
-        assert_few_attempts(&trial);
+        assert_fewer_than_15_attempts(&trial);
     }
 }
 
@@ -98,16 +98,19 @@ async fn guard_gives_up_at_once_if_its_credentials_are_rejected() {
 
     assert_eq!((stopped.reason, minutes_taken), (StopReason::ActFailed, 0), "{stopped:?}");
     assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
-    assert_few_attempts(&trial);
+    assert_fewer_than_15_attempts(&trial);
 }
 
-/// One attempt of the guard to recommission calls each remaining member in turn. It gives up after an attempt
-/// in which all members that answered have rejected its credentials.
+/// A member stays down, so the guard must recommission the leaving node. In each attempt, it calls the
+/// remaining members in turn. All calls but the first fail with rejected credentials.
 #[tokio::test]
-async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() {
-    // Only the very first call fails for another reason. `Unreachable` is no answer, so one attempt is
-    // enough. `CommandFailed` is an answer but no rejection, so a second attempt follows.
-    for (first_error, attempts) in [(Unreachable, 1), (CommandFailed, 2)] {
+async fn guard_gives_up_once_every_reachable_member_rejects_its_credentials() {
+    for (first_error, attempts) in [
+        // An unreachable member does not count.
+        (Unreachable, 1),
+        // This member was reached and has not rejected the credentials, so another attempt may succeed.
+        (CommandFailed, 2),
+    ] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let faults = [
             (Call::Recommission, Which::Nth(1), Fault::Fail(first_error)),
@@ -192,7 +195,7 @@ async fn second_cancel_warns_that_live_replicas_may_be_dropped() {
 
 /// A denied mark has not taken effect. No range drops replicas, so the report must not warn of that.
 #[tokio::test]
-async fn rejected_mark_is_no_danger() {
+async fn denied_mark_causes_no_warning_of_dropped_replicas() {
     let mut trial = Scene::remove_one_of_five().await.new_trial();
     let fault = (Call::Mark, Which::All, Fault::Fail(Denied));
     let (stopped, _) = run_to_stop(&mut trial, &TestJournal::default(), &[fault]).await;
@@ -226,8 +229,9 @@ async fn mark_that_fails_after_its_effect_is_taken_back_before_the_stop() {
     assert!(!is_marked(&trial.world.cluster(), NodeId(5)), "{stopped:?}");
 }
 
-/// A resumed operation repeats its checks, and no guard watches the ranges meanwhile. So it must not leave a
-/// node marked while they drop replicas.
+/// Once one of five nodes is marked, system ranges shrink from five replicas to three, which is safe only
+/// under the guard. No guard runs while a resumed operation repeats its checks, so it must clear the mark
+/// first.
 #[tokio::test]
 async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
     let mut trial = Scene::new(&cluster_of(5), scale_in(&[4, 5]), Options::default()).await.new_trial();

@@ -65,7 +65,7 @@ fn track_peak_of_running_nodes(world: &World) -> Arc<Mutex<usize>> {
 }
 
 #[tokio::test]
-async fn replaces_all_three_nodes_with_at_most_four_running() {
+async fn plan_to_replace_all_three_nodes_alternates_joins_and_stops() {
     let scene = replacing_all_of_three().await;
     assert_eq!(
         joins_and_stops(&scene.plan),
@@ -74,7 +74,11 @@ async fn replaces_all_three_nodes_with_at_most_four_running() {
     let no_observation = None;
     let violations = check(&scene.plan, no_observation);
     assert_eq!(violations, []);
+}
 
+#[tokio::test]
+async fn replaces_all_three_nodes_with_at_most_four_running() {
+    let scene = replacing_all_of_three().await;
     let mut trial = scene.new_trial();
     let peak = track_peak_of_running_nodes(&trial.world);
     trial.assert_runs_to_done("all of three").await;
@@ -134,7 +138,7 @@ async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
 /// Nodes 1 to 3 are replaced one by one. Node 3 dies when node 2 is marked, so node 2 must keep running until
 /// node 3 is back.
 #[tokio::test]
-async fn no_node_is_stopped_while_another_member_is_down() {
+async fn leaving_node_keeps_running_while_another_member_is_down() {
     let scene = replacing_all_of_three().await;
     let mut trial = scene.new_trial();
     let node_3 = SimHost::numbered(3).address;
@@ -146,13 +150,12 @@ async fn no_node_is_stopped_while_another_member_is_down() {
     );
 
     let journal = TestJournal::default();
-    let End::Stopped(stopped) = trial.run(&journal).await.unwrap() else {
-        panic!("the operation did not stop")
-    };
-    // The operation may stall instead, if the last replicas have no target.
-    let waited = matches!(stopped.reason, StopReason::GateClosed | StopReason::Stalled);
-    assert!(waited, "{stopped:?}");
-    assert!(trial.world.cluster().listening(&SimHost::numbered(2).address), "node 2 was stopped");
+    let end = trial.run(&journal).await.unwrap();
+
+    let End::Stopped(stopped) = end else { panic!("{end:?}") };
+    // The operation gives up waiting, either for node 3 or for replicas that have no target without it.
+    assert!(matches!(stopped.reason, StopReason::GateClosed | StopReason::Stalled), "{stopped:?}");
+    assert!(trial.world.cluster().listening(&SimHost::numbered(2).address), "node 2 must still run");
 
     trial.restart_now(3);
     let time_to_become_live = Duration::from_secs(60);

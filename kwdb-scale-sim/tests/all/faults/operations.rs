@@ -38,7 +38,7 @@ async fn node_left_drained_needs_no_second_drain() {
 
 /// A node that is left drained is empty, but keeps running.
 #[tokio::test]
-async fn node_left_drained_can_be_stopped_after_other_operations() {
+async fn later_scale_ins_stop_a_node_left_drained_whenever_it_runs() {
     let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), leave_drained()).await;
 
     // Another node may leave meanwhile, and one may join.
@@ -139,6 +139,8 @@ async fn node_at_the_address_of_a_removed_one_can_be_removed() {
     let trial = assert_reaches_goal(&trial.world, scale_out(&[5]), Options::default()).await;
 
     let trial = assert_reaches_goal(&trial.world, scale_in(&[6]), Options::default()).await;
+
+    assert!(!trial.world.cluster().listening(&SimHost::numbered(5).address), "node 6 must be stopped");
     assert_eq!(
         trial.world.cluster().membership_status(NodeId(1)),
         Some(MembershipStatus::Live),
@@ -240,13 +242,20 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
             let begun = Operation::begin_with_consent(scene.plan.clone(), trial.world.ports(), consent).await;
             assert!(matches!(begun, Err(ExecuteError::Consent { .. })), "{consent:?}");
         }
+    }
+}
 
-        // `assert_runs_to_done` passes the correct token, `plan.consent()`.
+#[tokio::test]
+async fn removed_machine_gets_a_new_id_once_its_data_is_cleared() {
+    for old_data in [OldData::MoveAside, OldData::Delete] {
+        let scene = plan_rejoin_of_removed_node_5(old_data).await;
+
+        // `assert_runs_to_done` passes the consent token, `plan.consent()`.
         let mut rejoin = scene.new_trial();
         rejoin.assert_runs_to_done("with consent").await;
         let cluster = rejoin.world.cluster();
         let host = rejoin.world.host(&host_names(&[5])[0]).unwrap();
-        assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)), "it must get a new id");
+        assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)));
     }
 }
 

@@ -221,7 +221,6 @@ async fn count_records_without_a_crash(mut trial: Trial) -> usize {
     records.len()
 }
 
-/// Half of the cases resume soon, and the others only when the outage is over.
 fn time_until_resume(how: Crash) -> Duration {
     match how {
         Crash::After => Duration::from_secs(5),
@@ -238,6 +237,7 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     // This record announces the mark. Before it, there is nothing to guard.
     const MARK_INTENT: usize = 3;
     let scene = Scene::remove_one_of_five().await;
+    // Two runs without a crash give the time of the mark and the number of records.
     let (mark_time, _) = time_undisturbed_run(&scene, Queue::Available).await;
     let records = count_records_without_a_crash(trial_with_outage_of_node_4(&scene, mark_time)).await;
 
@@ -248,12 +248,16 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
         let journal = TestJournal::crashing_at(n, how);
         run_to_crash(&mut trial, &journal, &case).await;
 
+        // Half of the cases resume soon, and the others only when node 4 is back.
         trial.world.advance(time_until_resume(how));
         let end = trial.resume(&journal).await;
 
         trial.assert_done(&end, &case);
         let voters = live_and_total_voters(&trial.world);
-        assert!(had_five.iter().all(|r| voters.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
+        for range in &had_five {
+            let (live, _total) = voters[range];
+            assert!(live >= 3, "{case}: {range:?}");
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Two operations start at the same time, on two machines with separate journals and locks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,27 +115,37 @@ fn has_yielded(end: &Option<End>) -> bool {
     matches!(end, Some(End::Stopped(s)) if s.reason == StopReason::Yielded)
 }
 
-/// Two users each remove a node. One operation finishes, and the other yields and clears its mark.
+/// Runs one scale-in for each of the `leaving` nodes at the same time. Returns their ends by node id.
+async fn run_conflicting_scale_ins(
+    world: &World,
+    leaving: [u32; 2],
+    case: &str,
+) -> BTreeMap<u32, Option<End>> {
+    let mut operators = begin_two_scale_ins(world, &[leaving[0]], &[leaving[1]]).await;
+    run_both(world, &mut operators, ONE_HOUR).await;
+
+    for operator in &operators {
+        assert!(operator.has_begun_to_mark().await, "{case}: both must mark, or there is no conflict");
+    }
+    leaving.into_iter().zip(operators.map(|operator| operator.end)).collect()
+}
+
+/// Two users each remove a node. The operation for the lower node id finishes, whichever began first. The
+/// other yields and clears its mark.
 #[tokio::test]
 async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
-    // `first` and `second` are the ids of the nodes that the two users remove.
-    for (nodes, first, second) in [(6, 5, 6), (6, 6, 5), (4, 3, 4), (4, 4, 3)] {
-        let world = cluster_with_slow_gossip(nodes);
-        let mut operators = begin_two_scale_ins(&world, &[first], &[second]).await;
+    for (nodes, lower_id, higher_id) in [(6, 5, 6), (4, 3, 4)] {
+        for order in [[lower_id, higher_id], [higher_id, lower_id]] {
+            let case = format!("{nodes} nodes, in the order {order:?}");
+            let world = cluster_with_slow_gossip(nodes);
 
-        run_both(&world, &mut operators, ONE_HOUR).await;
+            let ends = run_conflicting_scale_ins(&world, order, &case).await;
 
-        let case = format!("{nodes} nodes, {first} and {second}");
-        for operator in &operators {
-            assert!(operator.has_begun_to_mark().await, "{case}: both must mark, or there is no conflict");
+            assert!(matches!(ends[&lower_id], Some(End::Done(_))), "{case}: {ends:?}");
+            assert!(has_yielded(&ends[&higher_id]), "{case}: {ends:?}");
+            assert!(is_marked(&world.cluster(), NodeId(lower_id)), "{case}");
+            assert!(!is_marked(&world.cluster(), NodeId(higher_id)), "{case}");
         }
-
-        let [first_end, second_end] = operators.map(|operator| operator.end);
-        let (winner, loser) = if first < second { (first_end, second_end) } else { (second_end, first_end) };
-        assert!(matches!(winner, Some(End::Done(_))), "{case}: {winner:?}");
-        assert!(has_yielded(&loser), "{case}: {loser:?}");
-        assert!(is_marked(&world.cluster(), NodeId(first.min(second))), "{case}");
-        assert!(!is_marked(&world.cluster(), NodeId(first.max(second))), "{case}");
     }
 }
 
@@ -175,6 +186,7 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
             run_both(&world, &mut operators, ONE_HOUR).await;
 
             assert!(has_yielded(&operators[LOSER].end), "{case}: {:?}", operators[LOSER].end);
+            // The winner waits only a limited time for a killed loser to clear its mark.
             resume_if_it_gave_up_waiting(&world, &mut operators, WINNER).await;
             let winners_end = &operators[WINNER].end;
             assert!(matches!(winners_end, Some(End::Done(_))), "{case}: {winners_end:?}");
@@ -218,8 +230,7 @@ fn mark_node_6_after_node_5(world: &World, delay: i64) {
     world.when(is_due, move |cluster| drop(cluster.decommission(&via, &[NodeId(6)])));
 }
 
-/// Another user marks node 6 by hand while node 5 is being removed. A second operation would yield, but this
-/// mark stays. So the operation stops and names node 6.
+/// Another user marks node 6 by hand while node 5 is being removed, and never clears that mark.
 #[tokio::test]
 async fn stops_and_names_a_node_that_another_user_decommissions() {
     // Node 6 is marked together with node 5, or in the middle of the operation.
@@ -231,7 +242,7 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
         let time_to_settle = Duration::from_secs(900);
         world.advance(time_to_settle);
         let plan = plan_of(&world, scale_in(&[5])).await;
-        // With many ranges and no nudges, the operation is still running after 130 s.
+        // Without `queue`, the operation cannot hurry the many ranges, so it is still running after 130 s.
         let ports = Ports { queue: None, ..world.ports() };
         let mut operation = Operation::begin(plan, ports).await.unwrap();
         mark_node_6_after_node_5(&world, second);
