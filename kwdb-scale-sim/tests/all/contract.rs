@@ -152,7 +152,10 @@ async fn in_memory_decommission_control_meets_the_single_replica_contract() {
 async fn kwbase_decommission_control_meets_its_contract() {
     let world = World::started(5);
     assert_meets_control_contract(&world, &kwbase(&world)).await;
+}
 
+#[tokio::test]
+async fn kwbase_decommission_control_meets_the_single_replica_contract() {
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
     assert_meets_single_replica_contract(&world, &kwbase(&world)).await;
 }

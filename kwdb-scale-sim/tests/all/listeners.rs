@@ -233,8 +233,10 @@ async fn cluster_query_shows_that_the_user_is_no_admin() {
     assert_eq!(row.is_admin, Some(false));
 }
 
+/// KWDB silently omits zones for such a user. So the reply also says whether the user is an admin, and the
+/// parser accepts it only then.
 #[tokio::test]
-async fn non_admin_user_gets_an_unusable_reply_about_zones() {
+async fn zones_read_by_a_non_admin_user_are_rejected_by_the_parser() {
     let nodes = three_insecure_nodes().await;
     let client = connect_as_non_admin(&nodes).await;
     let query = Query::Zones;
@@ -249,18 +251,19 @@ async fn drained_node_refuses_clients_until_it_is_restarted() {
     let mut nodes = three_insecure_nodes().await;
     let address = nodes.addresses[2].clone();
 
-    assert_drain_shuts_out_clients(&nodes, &address).await;
-    kill_and_wait_until_port_closes(&nodes, &address).await;
+    drain_and_assert_that_clients_are_refused(&nodes, &address).await;
 
+    kill_and_wait_until_port_closes(&nodes, &address).await;
     let restart = NodeStart::new(address.clone(), nodes.addresses.clone());
     nodes.model().start_node(restart).unwrap();
     nodes.listeners.open(&address).await.unwrap();
     let time_to_start = Duration::from_secs(5);
     nodes.model().advance(time_to_start);
-    connect(&address).await.unwrap();
+
+    connect(&address).await.expect("the restarted node must accept clients");
 }
 
-async fn assert_drain_shuts_out_clients(nodes: &ListeningNodes, address: &Address) {
+async fn drain_and_assert_that_clients_are_refused(nodes: &ListeningNodes, address: &Address) {
     let idle = connect(address).await.unwrap();
     let transaction = connect(address).await.unwrap();
     transaction.simple_query("BEGIN; SELECT 1").await.unwrap();

@@ -125,28 +125,33 @@ async fn forecast_fits_two_nodes_removed_together() {
     assert_within_factor_of_two(forecast_seconds(&forecast), took, "two of six");
 }
 
+/// Removes node 6, asserts that this takes over twice as long as forecast, and returns the measurements.
+async fn remove_node_6_slower_than_forecast(world: &World) -> Former {
+    let (observation, plan) = plan_scale_in(world, &[6], Pace::Tail).await;
+    let first = forecast_seconds(&forecast(&observation, &plan, NO_MEASUREMENTS));
+    let (took, former) = run_and_measure(world, plan).await;
+    assert!(first * 2.0 < took, "{first} s predicted, {took} s taken: the forecast must be too short");
+    assert_eq!(Some(&former.replicas), observation.nodes[&NodeId(6)].replicas.known());
+    former
+}
+
 /// This cluster copies data eight times slower than its settings allow, so the forecast for removing node 6
-/// is far too short. The forecast for node 5 gets the measurements of that removal (`former`), and must be
-/// about right.
+/// is far too short. The forecast for node 5 gets the measurements of that removal, and must be about right.
 #[tokio::test]
 #[ignore = "slow"]
-async fn forecast_uses_the_speed_of_an_earlier_removal() {
+async fn forecast_uses_the_speed_of_an_earlier_removal_only_if_it_is_similar() {
     let mut config = Config::default();
     config.timings.snapshot_bytes_per_second = 2 * MIB;
     let world = settled_world(config, Size { nodes: 6, ranges: 200, bytes_per_range: 64 * MIB });
 
-    let (observation, plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
-    let first = forecast_seconds(&forecast(&observation, &plan, NO_MEASUREMENTS));
-    let (took, former) = run_and_measure(&world, plan).await;
-    assert!(first * 2.0 < took, "{first} s predicted, {took} s taken: the forecast must be too short");
-    assert_eq!(Some(&former.replicas), observation.nodes[&NodeId(6)].replicas.known());
+    let earlier = remove_node_6_slower_than_forecast(&world).await;
 
     world.advance(TIME_TO_SETTLE);
     let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
-    let second = forecast(&observation, &plan, Some(&Measured::by(vec![former.clone()])));
+    let second = forecast(&observation, &plan, Some(&Measured::by(vec![earlier.clone()])));
     // The basis names the earlier removal by its date, whose year begins with "20".
     assert!(second.basis.starts_with("the removal of 20"), "{}", second.basis);
-    assert_dissimilar_removals_are_ignored(&observation, &plan, &former);
+    assert_dissimilar_removals_are_ignored(&observation, &plan, &earlier);
 
     let (took, _) = run_and_measure(&world, plan).await;
     assert_within_factor_of_two(forecast_seconds(&second), took, "the second removal");
@@ -201,14 +206,13 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
 /// to remove one of five, where half of the node's replicas are dropped instead of copied. Given the first
 /// figure, the forecast must come near the second.
 #[tokio::test]
-async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
+async fn forecast_from_an_earlier_removal_allows_for_dropped_replicas() {
     let world = settled_world(Config::default(), Size { nodes: 6, ranges: 40, bytes_per_range: 1000 });
     let (_, first_plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
     let (_, mut first_removal) = run_and_measure(&world, first_plan).await;
-    // Replace the simulated times with the real ones.
+    // Use the real times: 34 s in all, of which 4 s went on samples to confirm that the node was empty.
     first_removal.took = SignedDuration::from_secs(34);
-    let time_to_confirm_empty_node = SignedDuration::from_secs(4);
-    first_removal.samples = time_to_confirm_empty_node;
+    first_removal.samples = SignedDuration::from_secs(4);
     world.advance(Duration::from_secs(3600));
 
     let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
@@ -355,22 +359,35 @@ takes an unknown time
     assert_eq!(just_started.to_string(), expected);
 }
 
-#[tokio::test]
-async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
+fn four_nodes_with_a_time_series_table() -> World {
     let world = settled_world_without_table(4);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 40) };
     world.cluster().create_table(table).unwrap();
     world.advance(TIME_TO_SETTLE);
+    world
+}
+
+/// The size of time-series data comes from an inspection of the disks, which this observation lacks.
+#[tokio::test]
+async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
+    let world = four_nodes_with_a_time_series_table();
 
     let (observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
     let estimate = forecast(&observation, &plan, NO_MEASUREMENTS);
+
     // The total is known, but not how it divides into relational and time-series data.
     assert!(estimate.bytes.known().is_some(), "{estimate:?}");
     assert!(estimate.relational_bytes.known().is_none(), "{estimate:?}");
     let start_of_reason = "time-series: unknown, because the disks of host n4 were not";
     assert!(estimate.to_string().contains(start_of_reason), "{estimate}");
+}
 
-    // The duration must be about right even so.
+#[tokio::test]
+async fn forecast_fits_the_duration_of_moving_time_series_ranges() {
+    let world = four_nodes_with_a_time_series_table();
+    let (observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
+
+    let estimate = forecast(&observation, &plan, NO_MEASUREMENTS);
     let (took, _) = run_and_measure(&world, plan).await;
     assert_within_factor_of_two(forecast_seconds(&estimate), took, "time-series ranges");
 }
@@ -393,6 +410,14 @@ async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
     assert_eq!((estimate.replicas, estimate.bytes), (Fact::Known(0), Fact::Known(0)));
 }
 
+fn measure_store_sizes(world: &World) -> Measured {
+    let mut measured = Measured::default();
+    let answer = world.cluster().rows(&SimHost::numbered(1).address, &Query::Sizes).unwrap();
+    let Rows::Sizes(sizes) = answer.rows else { panic!() };
+    measured.sizes = sizes;
+    measured
+}
+
 #[tokio::test]
 async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     let world = settled_world_without_table(4);
@@ -405,15 +430,12 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     world.add_host(SimHost::numbered(5));
     world.advance(TIME_TO_SETTLE);
 
-    // KWDB reports the size of a store's replicas as its logical bytes. The forecast gets them in `measured`.
-    let mut measured = Measured::default();
-    let Rows::Sizes(sizes) = world.cluster().rows(&SimHost::numbered(1).address, &Query::Sizes).unwrap().rows
-    else {
-        panic!()
-    };
-    let sizes_of_node_4 = &sizes[3];
+    // KWDB reports the size of a store's replicas as its logical bytes.
+    let measured = measure_store_sizes(&world);
+    let sizes_of_node_4 = &measured.sizes[3];
     let replica_bytes = sizes_of_node_4.logical_bytes.unwrap();
-    measured.sizes = sizes;
+    // The stores also hold files that are not copied.
+    let disk_usage = 3 * replica_bytes;
 
     let nodes = vec![NodeRef::Id(NodeId(4))];
     for operation in
@@ -421,14 +443,13 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     {
         let request = Request { operation, inventory: world.inventory(), options: Options::default() };
         let mut observation = world.ports().observe(&request).await.unwrap();
-        // The stores also hold files that are not copied.
         for store in observation.nodes.values_mut().flat_map(|node| node.stores.values_mut()) {
-            store.status.used = Some(3 * replica_bytes);
+            store.status.used = Some(disk_usage);
         }
 
         let plan = plan(&world.ports(), &observation, &request, &Policy::default()).await.unwrap();
         let bytes = *forecast(&observation, &plan, Some(&measured)).bytes.known().unwrap();
-        // A forecast from the disk usage would be three times as large.
-        assert!((replica_bytes..=replica_bytes * 3 / 2).contains(&bytes), "{bytes} of {replica_bytes}");
+        let far_below_disk_usage = disk_usage / 2;
+        assert!((replica_bytes..=far_below_disk_usage).contains(&bytes), "{bytes} of {replica_bytes}");
     }
 }

@@ -211,16 +211,22 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
 }
 
 #[tokio::test]
-async fn removes_and_replaces_a_dead_node_with_kwbase_secure_and_insecure() {
+async fn kwbase_commands_remove_a_dead_node() {
     for security in [Security::Insecure, Security::Ca("lab".to_owned())] {
         let config = Config { security, ..Config::default() };
-        let before = configured_cluster_of(config, Nodes { total: 4, dead: 1 });
+        let world = configured_cluster_of(config, Nodes { total: 4, dead: 1 });
 
-        let world = before.fork();
         expect_done(plan_and_run(&world, kwbase_ports(&world), scale_in_gone(&[4])).await);
         assert_repaired(&world, 4);
+    }
+}
 
-        let world = before.fork();
+#[tokio::test]
+async fn kwbase_commands_replace_a_dead_node() {
+    for security in [Security::Insecure, Security::Ca("lab".to_owned())] {
+        let config = Config { security, ..Config::default() };
+        let world = configured_cluster_of(config, Nodes { total: 4, dead: 1 });
+
         let goal = replace_with_new_host(&world, NodeId(4), HostNumber(5));
         expect_done(plan_and_run(&world, kwbase_ports(&world), goal).await);
         assert_repaired(&world, 4);
@@ -531,7 +537,7 @@ async fn mark_is_not_repeated_after_its_answer_is_lost() {
 }
 
 #[tokio::test]
-async fn undo_recommissions_the_dead_node_and_reports_it() {
+async fn undo_of_a_repair_takes_back_its_mark_and_its_setting() {
     let world = cluster_of(Nodes { total: 5, dead: 1 });
     // The repair switches this on, so the undo must switch it off again.
     world.cluster().set_setting(MOVE_TIME_SERIES_OFF_DEAD_NODES, "false").unwrap();
@@ -551,6 +557,38 @@ async fn undo_recommissions_the_dead_node_and_reports_it() {
     assert_eq!(world.cluster().setting(MOVE_TIME_SERIES_OFF_DEAD_NODES), Some("false"));
 }
 
+/// Crashes the repair after each record, on a copy of the world. A resume must finish it, and leave
+/// `MOVE_TIME_SERIES_OFF_DEAD_NODES` off.
+async fn assert_node_4_is_repaired_after_every_crash(
+    initial_world: &World,
+    prepare_goal: fn(&World) -> Goal,
+) {
+    // A run without a crash counts the records.
+    let world = initial_world.fork();
+    let journal = MemJournal::default();
+    let ports = Ports { journal: Arc::new(journal.clone()), ..world.ports() };
+    let goal = prepare_goal(&world);
+    expect_done(plan_and_run(&world, ports, goal).await);
+    let records = journal.records().await.unwrap().len();
+
+    for written in 1..records {
+        let world = initial_world.fork();
+        let goal = prepare_goal(&world);
+        let plan = try_plan(&world, &world.ports(), goal).await.unwrap();
+        let journal = run_until_crash(&world, plan, written).await;
+
+        let ports = Ports { journal: Arc::new(journal), ..world.ports() };
+        let end = Operation::resume(ports).await.unwrap().run().await;
+        assert!(matches!(end, End::Done(_)), "after record {written} of {records}: {end:?}");
+        assert_repaired(&world, 4);
+        assert_eq!(
+            world.cluster().setting(MOVE_TIME_SERIES_OFF_DEAD_NODES),
+            Some("false"),
+            "after record {written}"
+        );
+    }
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn repair_resumes_after_a_crash_at_any_record() {
@@ -559,34 +597,8 @@ async fn repair_resumes_after_a_crash_at_any_record() {
     initial_world.cluster().set_setting(MOVE_TIME_SERIES_OFF_DEAD_NODES, "false").unwrap();
     initial_world.advance(Duration::from_secs(15));
 
-    let remove_dead_node: fn(&World) -> Goal = |_| scale_in_gone(&[4]);
-    let replace_dead_node: fn(&World) -> Goal =
-        |world| replace_with_new_host(world, NodeId(4), HostNumber(5));
+    assert_node_4_is_repaired_after_every_crash(&initial_world, |_| scale_in_gone(&[4])).await;
 
-    for prepare_goal in [remove_dead_node, replace_dead_node] {
-        // A run without a crash counts the records.
-        let world = initial_world.fork();
-        let journal = MemJournal::default();
-        let ports = Ports { journal: Arc::new(journal.clone()), ..world.ports() };
-        let goal = prepare_goal(&world);
-        expect_done(plan_and_run(&world, ports, goal).await);
-        let records = journal.records().await.unwrap().len();
-
-        for written in 1..records {
-            let world = initial_world.fork();
-            let goal = prepare_goal(&world);
-            let plan = try_plan(&world, &world.ports(), goal).await.unwrap();
-            let journal = run_until_crash(&world, plan, written).await;
-
-            let ports = Ports { journal: Arc::new(journal), ..world.ports() };
-            let end = Operation::resume(ports).await.unwrap().run().await;
-            assert!(matches!(end, End::Done(_)), "after record {written} of {records}: {end:?}");
-            assert_repaired(&world, 4);
-            assert_eq!(
-                world.cluster().setting(MOVE_TIME_SERIES_OFF_DEAD_NODES),
-                Some("false"),
-                "after record {written}"
-            );
-        }
-    }
+    let replace_node_4 = |world: &World| replace_with_new_host(world, NodeId(4), HostNumber(5));
+    assert_node_4_is_repaired_after_every_crash(&initial_world, replace_node_4).await;
 }

@@ -162,16 +162,21 @@ async fn commands_pass_the_discovered_cluster_name() {
 }
 
 #[tokio::test]
-async fn inspection_reports_build_store_content_and_open_ports() {
+async fn inspection_of_an_unused_host_finds_only_its_build() {
     let world = World::started(3);
     world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(4) });
     let kwbase = kwbase(&world);
 
-    // No node has ever run on n4, whereas n1 runs a member.
     let new_host = kwbase.inspect(&HostName::new("n4")).await.unwrap();
     assert_eq!(new_host.build, Fact::Known("V3.1.0".to_owned()));
     assert_eq!(new_host.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(new_host.listening, Fact::Known(Vec::new()));
+}
+
+#[tokio::test]
+async fn inspection_of_a_member_finds_its_store_and_ports_in_use() {
+    let world = World::started(3);
+    let kwbase = kwbase(&world);
 
     let member = kwbase.inspect(&HostName::new("n1")).await.unwrap();
     let Fact::Known(StoreContent::InUse(names)) = &member.stores[0].content else { panic!("{member:?}") };
@@ -187,10 +192,19 @@ async fn mark_of_an_unknown_node_fails_with_its_own_error_kind() {
 
     let unknown = kwbase.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await.unwrap_err();
     assert_eq!(unknown.kind(), PortErrorKind::UnknownNode, "{}", unknown.chain());
+}
 
-    // KWDB has marked node 4 before it failed at node 99. That mark can be taken back.
-    let back = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-    assert!(!back[0].decommissioning, "the recommission must clear the mark");
+#[tokio::test]
+async fn recommission_clears_the_mark_that_a_failed_command_has_left() {
+    let world = World::started(4);
+    let kwbase = kwbase(&world);
+    let via = gateway(&world, 1);
+    // KWDB marks node 4 before it fails at the unknown node 99.
+    kwbase.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await.unwrap_err();
+
+    let statuses = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
+
+    assert!(!statuses[0].decommissioning);
 }
 
 #[tokio::test]

@@ -120,6 +120,8 @@ async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
     assert!(world.cluster().under_replicated() > 0, "the scale-out must end before the repair");
 }
 
+/// Host n5 joins just after node 4 went down. When n6 joins an hour later, KWDB has copied the ranges of node
+/// 4 to other members, so that second report need not mention it.
 #[tokio::test]
 async fn scale_out_does_not_report_a_down_member_whose_ranges_are_repaired() {
     let world = four_nodes_with_node_4_down();
@@ -255,7 +257,7 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
 /// At any pace, a scale-in sees within a second that the last replica has left. It believes that only after
 /// three readings that are five seconds apart, so about ten seconds later.
 #[tokio::test]
-async fn empty_node_is_noticed_within_a_second() {
+async fn empty_node_is_noticed_within_a_second_and_confirmed_ten_seconds_later() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         for seed in 1..=4 {
             let (noticed, confirmed) = seconds_until_noticed_and_confirmed(seed, pace).await;
@@ -554,6 +556,7 @@ impl FactSource for HangingGateway {
     }
 }
 
+/// Node 1 stops answering queries, earlier or later in the removal of node 5. The other members still answer.
 #[tokio::test(start_paused = true)]
 async fn scale_in_finishes_although_one_gateway_hangs() {
     for hangs_after_queries in [20, 60] {
@@ -568,7 +571,7 @@ async fn scale_in_finishes_although_one_gateway_hangs() {
         let end = plan_and_run(&world, Ports { facts: facts.clone(), ..ports }, scale_in(&[5])).await;
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        assert!(facts.asked.load(Ordering::SeqCst) > hangs_after_queries, "the gateway never hung");
+        assert!(facts.asked.load(Ordering::SeqCst) > hangs_after_queries, "node 1 must have begun to hang");
         assert!(!world.cluster().listening(&address(5)));
     }
 }

@@ -72,8 +72,8 @@ async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timelin
 async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
     let nodes = 5;
     let leaving = [5];
-    let both_waits = 10.0 + 15.0;
-    let expected_seconds = both_waits - 1.5..=both_waits + 4.0;
+    // The two waits add up to about 25 s. The exact time depends on when heartbeats and polls occur.
+    let expected_seconds = 23.5..=29.0;
 
     for seed in 1..=6 {
         let took = timeline_of_scale_in(seed, nodes, &leaving).await.seconds_after_empty();
