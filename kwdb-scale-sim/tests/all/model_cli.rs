@@ -23,13 +23,15 @@ fn kwbase(cluster: &mut Cluster, line: &str) -> CliReply {
 }
 
 #[test]
-fn release_3_1_0_prints_time_zones_in_the_node_status() {
+fn node_status_of_release_3_1_0_shows_its_build_and_time_zones() {
     let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     let status = kwbase(&mut cluster, "node status --insecure --host=127.0.0.1:26257 --format=csv");
     let row = status.stdout.lines().nth(1).unwrap();
-    // Both timestamps of the row have a zone. Its fourth column is the build.
+
+    // The row has two timestamps.
     assert_eq!(row.matches("+00:00").count(), 2, "{row}");
-    assert_eq!(row.split(',').nth(3), Some("V3.1.0"));
+    let build = row.split(',').nth(3);
+    assert_eq!(build, Some("V3.1.0"));
 }
 
 /// The `kwbase` program itself rejects the flag, so its release counts and not that of the cluster.
@@ -63,7 +65,7 @@ fn liveness_of_an_older_release_expires_within_ten_seconds() {
 }
 
 #[test]
-fn without_a_quorum_status_times_out_and_decommission_hangs() {
+fn without_a_quorum_status_times_out() {
     let mut cluster = settled_cluster(3);
     cluster.kill_node(&address(2));
     cluster.kill_node(&address(3));
@@ -75,6 +77,13 @@ fn without_a_quorum_status_times_out_and_decommission_hangs() {
     assert!(status.stderr.contains("i/o timeout"), "{}", status.stderr);
     let connect_timeout_seconds = 15;
     assert_eq!(cluster.now().duration_since(began).as_secs(), connect_timeout_seconds);
+}
+
+#[test]
+fn without_a_quorum_decommission_hangs() {
+    let mut cluster = settled_cluster(3);
+    cluster.kill_node(&address(2));
+    cluster.kill_node(&address(3));
 
     let mark = kwbase(&mut cluster, "node decommission 3 --insecure --host=127.0.0.1:26257 --wait=none");
     // There is no exit code, because the command still runs after two minutes.
@@ -82,7 +91,7 @@ fn without_a_quorum_status_times_out_and_decommission_hangs() {
 }
 
 #[test]
-fn uninitialised_node_rejects_quit_and_accepts_init() {
+fn quit_is_rejected_by_a_node_that_waits_for_init() {
     let mut cluster = Cluster::new(Config::default());
     cluster.start_node(start_joining(1, &[1, 2])).unwrap();
     cluster.advance(seconds(STARTUP_SECONDS));
@@ -90,6 +99,7 @@ fn uninitialised_node_rejects_quit_and_accepts_init() {
     let quit = kwbase(&mut cluster, "quit --insecure --host=127.0.0.1:26257");
     assert!(quit.stderr.contains("cannot be drained before it has been initialized"), "{quit:?}");
 
+    // The node has kept running, so it can still be initialised.
     let init = kwbase(&mut cluster, "init --insecure --host=127.0.0.1:26257");
     assert_eq!((init.exit, init.stdout.as_str()), (Some(0), "Cluster successfully initialized\n"));
 }

@@ -67,12 +67,14 @@ fn assert_replies_as_recorded(
 fn node_that_is_cut_off_answers_like_a_real_one() {
     // Until the cluster has noticed the cut, replies depend on which leases node 1 held. So skip all replies
     // at 6 s, and node 2's list of ranges at 1 s.
-    let is_compared =
-        |second, gateway, query: &Query| second != 6 && (second, gateway, query) != (1, 2, &Query::Ranges);
+    let is_compared = |second, gateway, query: &Query| {
+        let depends_on_leases = second == 6 || (second == 1 && gateway == 2 && *query == Query::Ranges);
+        !depends_on_leases
+    };
     let cut = |cluster: &mut Cluster| cluster.cut(Link::Peers(address(1)));
 
     let replies_compared = assert_replies_as_recorded(include_str!("../data/cut-off.csv"), cut, is_compared);
-    assert_eq!(replies_compared, 35, "one for each line with a known query that passes the filter");
+    assert_eq!(replies_compared, 35, "no further line of the recording may be skipped");
 }
 
 /// In a real cluster, nodes 1 and 2 were split from the other three, and both sides were queried. Each line
@@ -86,7 +88,7 @@ fn both_sides_of_a_split_answer_like_real_ones() {
     let split = |cluster: &mut Cluster| cluster.cut(Link::Split(vec![address(1), address(2)]));
 
     let replies_compared = assert_replies_as_recorded(include_str!("../data/split.csv"), split, is_compared);
-    assert_eq!(replies_compared, 25, "one for each line with a known query that passes the filter");
+    assert_eq!(replies_compared, 25, "no further line of the recording may be skipped");
 }
 
 /// The disk of a real node 3 stalled, and the node kept gossiping. The CSV file has the cluster's replies,
@@ -98,7 +100,7 @@ fn node_with_a_stalled_disk_keeps_gossiping_like_a_real_one() {
     let stall = |cluster: &mut Cluster| assert!(cluster.stall_disk(&address(3)));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2);
-    assert_eq!(replies_compared, 3, "one for each line with a known query that passes the filter");
+    assert_eq!(replies_compared, 3, "no further line of the recording may be skipped");
 }
 
 /// The disk of a real node 3 stalled, and the node fell silent. The CSV file has the cluster's replies, and
@@ -109,5 +111,5 @@ fn frozen_node_looks_like_a_real_one_silenced_by_a_stalled_disk() {
     let silence = |cluster: &mut Cluster| assert!(freeze(cluster, &address(3)));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-silent.csv"), silence, every_reply);
-    assert_eq!(replies_compared, 20, "one for each line with a known query that passes the filter");
+    assert_eq!(replies_compared, 20, "no further line of the recording may be skipped");
 }

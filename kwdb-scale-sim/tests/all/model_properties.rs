@@ -44,8 +44,8 @@ fn operation_on_nodes(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> 
 
 struct StepsPerAdvance(u64);
 
-/// Applies an operation, and ignores its errors. `turn` makes the name of a new store unique.
-fn perform(cluster: &mut Cluster, op: &Op, StepsPerAdvance(steps): StepsPerAdvance, turn: usize) {
+/// Applies an operation, and ignores its errors. A new store is named after `op_number`.
+fn perform(cluster: &mut Cluster, op: &Op, StepsPerAdvance(steps): StepsPerAdvance, op_number: usize) {
     match op {
         Op::AdvanceMillis(ms) => {
             let until = cluster.now() + Duration::from_millis(*ms);
@@ -56,7 +56,7 @@ fn perform(cluster: &mut Cluster, op: &Op, StepsPerAdvance(steps): StepsPerAdvan
         }
         Op::Start(n) => drop(cluster.start_node(start_joining(*n, &[1, 2, 3]))),
         Op::StartOnNewStore(n) => {
-            let stores = vec![format!("fresh-{turn}")];
+            let stores = vec![format!("fresh-{op_number}")];
             drop(cluster.start_node(NodeStart { stores, ..start_joining(*n, &[1, 2, 3]) }));
         }
         Op::Kill(n) => drop(cluster.kill_node(&address(*n))),
@@ -93,9 +93,12 @@ fn all_query_results(cluster: &Cluster) -> String {
     text
 }
 
-/// Asserts the invariants of the range descriptors. Returns `None` if no node can answer queries.
-fn assert_descriptors_consistent(cluster: &Cluster) -> Option<()> {
-    let via = (1..=8).find(|n| cluster.gateway(&address(*n)).is_ok())?;
+fn first_answering_node(cluster: &Cluster) -> Option<u32> {
+    (1..=8).find(|n| cluster.gateway(&address(*n)).is_ok())
+}
+
+/// Asserts the invariants of the range descriptors, as the node `via` reports them.
+fn assert_descriptors_consistent(cluster: &Cluster, via: u32) {
     let rows = ranges_via(cluster, via);
     let owners: BTreeMap<StoreId, NodeId> =
         stores_via(cluster, via).into_iter().map(|s| (s.store_id, s.node_id)).collect();
@@ -119,12 +122,13 @@ fn assert_descriptors_consistent(cluster: &Cluster) -> Option<()> {
     for row in counts {
         assert_eq!(row.replicas, counted[&row.store_id], "{row:?}");
     }
-    Some(())
 }
 
 proptest! {
     #![proptest_config(property::config(24))]
 
+    /// Two equal clusters undergo the same random operations. Whenever time passes, one advances in a single
+    /// step and the other in seven.
     #[test]
     fn results_do_not_depend_on_the_size_of_time_steps(
         seed in any::<u64>(),
@@ -137,14 +141,16 @@ proptest! {
             cluster.create_table(table_with_ranges(5)).unwrap();
         }
 
-        for (turn, op) in ops.iter().enumerate() {
-            perform(&mut in_one_step, op, StepsPerAdvance(1), turn);
-            perform(&mut in_seven_steps, op, StepsPerAdvance(7), turn);
+        for (op_number, op) in ops.iter().enumerate() {
+            perform(&mut in_one_step, op, StepsPerAdvance(1), op_number);
+            perform(&mut in_seven_steps, op, StepsPerAdvance(7), op_number);
         }
 
         prop_assert_eq!(all_query_results(&in_one_step), all_query_results(&in_seven_steps));
     }
 
+    /// Each range must have a replica, never two on one node, and the stores' replica counts must agree with
+    /// the ranges.
     #[test]
     fn range_descriptors_stay_consistent_under_random_operations(
         seed in any::<u64>(),
@@ -154,15 +160,17 @@ proptest! {
         let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, 5);
         cluster.create_table(table_with_ranges(5)).unwrap();
 
-        for (turn, op) in ops.iter().enumerate() {
-            perform(&mut cluster, op, StepsPerAdvance(1), turn);
-            // It returns `None` if no node answers, which random failures may cause.
-            let _ = assert_descriptors_consistent(&cluster);
+        for (op_number, op) in ops.iter().enumerate() {
+            perform(&mut cluster, op, StepsPerAdvance(1), op_number);
+            // Random failures may leave no node that answers.
+            if let Some(node) = first_answering_node(&cluster) {
+                assert_descriptors_consistent(&cluster, node);
+            }
         }
     }
 
     #[test]
-    fn decommission_with_enough_nodes_finishes_and_keeps_three_replicas(
+    fn decommission_with_enough_nodes_finishes_without_harming_a_range(
         seed in any::<u64>(),
         nodes in 4u32..8,
         // Node 1 is the gateway, so it stays.
@@ -191,7 +199,6 @@ proptest! {
         }
 
         cluster.advance(seconds(600));
-        let has_node_answered = assert_descriptors_consistent(&cluster).is_some();
-        prop_assert!(has_node_answered);
+        assert_descriptors_consistent(&cluster, first_answering_node(&cluster).unwrap());
     }
 }

@@ -121,36 +121,56 @@ fn restart_together(cluster: &mut Cluster, nodes: &[u32]) {
     cluster.advance(seconds(60));
 }
 
+fn five_nodes_with_node_4_dead_for_40_minutes() -> (Cluster, BTreeSet<u64>) {
+    let (mut cluster, five_replica_ranges) = five_nodes();
+    cluster.kill_node(&address(4));
+    cluster.advance(seconds(40 * 60));
+    (cluster, five_replica_ranges)
+}
+
+/// KWDB calls a store dead after 30 minutes of silence.
+#[test]
+fn nodes_that_consider_a_store_dead_remove_its_replicas_first() {
+    let (mut cluster, five_replica_ranges) = five_nodes_with_node_4_dead_for_40_minutes();
+    let dead = store_of(&cluster, 4);
+
+    // Marking node 4 leaves four members, so the ranges shrink from five replicas to three.
+    cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
+    cluster.advance(seconds(240));
+
+    assert_eq!(count_below_three_live(&cluster, &five_replica_ranges, &[dead]), 0);
+}
+
 /// KWDB calls a store dead after 30 minutes of silence, but a restarted node counts them from its own start.
 /// Until then it does not know which replica is dead, so a range that shrinks may drop live ones.
 #[test]
 fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
-    let (mut cluster, five_replica_ranges) = five_nodes();
-    cluster.kill_node(&address(4));
-    // After 30 minutes, the running nodes consider its store dead.
-    cluster.advance(seconds(40 * 60));
+    let (mut cluster, five_replica_ranges) = five_nodes_with_node_4_dead_for_40_minutes();
     let dead = store_of(&cluster, 4);
-    let mut not_restarted = cluster.clone();
-
     restart_together(&mut cluster, &[1, 2, 3, 5]);
 
     // Marking node 4 leaves four members, so the ranges shrink from five replicas to three.
-    for cluster in [&mut not_restarted, &mut cluster] {
-        cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
-        cluster.advance(seconds(240));
-    }
+    cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
+    cluster.advance(seconds(240));
 
-    let weakened = count_below_three_live(&not_restarted, &five_replica_ranges, &[dead]);
-    assert_eq!(weakened, 0, "nodes that know of the death drop the dead replica first");
     let weakened = count_below_three_live(&cluster, &five_replica_ranges, &[dead]);
     assert!(
         weakened > five_replica_ranges.len() / 2,
         "restarted nodes must weaken most ranges, not {weakened} of {}",
         five_replica_ranges.len()
     );
+}
 
-    cluster.advance(seconds(30 * 60));
-    assert_eq!(replicas_on(&cluster, 4), 0, "the restarted nodes now consider the store dead too");
+/// A restarted node calls a silent store dead 30 minutes after its own start.
+#[test]
+fn restarted_nodes_empty_a_dead_node_once_they_consider_it_dead_too() {
+    let (mut cluster, _) = five_nodes_with_node_4_dead_for_40_minutes();
+    restart_together(&mut cluster, &[1, 2, 3, 5]);
+
+    cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
+    cluster.advance(seconds(34 * 60));
+
+    assert_eq!(replicas_on(&cluster, 4), 0);
 }
 
 /// Returns four nodes with a time-series table, of which node 4 has some replicas.

@@ -89,7 +89,7 @@ fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
 /// KWDB moves a lease not only if its store has too many, but also if another store, like the new one here,
 /// has too few.
 #[test]
-fn a_new_node_gets_leases_until_it_is_within_five_of_the_mean() {
+fn after_a_join_every_lease_count_is_within_five_of_the_mean() {
     let old_nodes = 6;
     for seed in 0..5 {
         let mut cluster =
@@ -356,21 +356,32 @@ fn a_restart_begins_a_new_liveness_epoch_even_before_there_is_a_quorum() {
     assert_eq!(epochs, [2, 2, 2, 2]);
 }
 
-#[test]
-fn node_with_unreachable_join_addresses_waits_forever() {
+fn an_hour_after_node_4_tried_to_join_an_unreachable_address() -> Cluster {
     let mut cluster = settled_cluster(3);
 
     // No node runs at the ninth address.
     cluster.start_node(start_joining(4, &[9])).unwrap();
     cluster.advance(seconds(3600));
+    cluster
+}
+
+#[test]
+fn node_with_unreachable_join_addresses_waits_forever() {
+    let cluster = an_hour_after_node_4_tried_to_join_an_unreachable_address();
 
     assert_eq!(cluster.process(&address(4)).unwrap().phase, Phase::Waiting);
+    assert_eq!(nodes_via(&cluster, 1).len(), 3, "the members never hear of it");
+}
+
+#[test]
+fn node_that_waits_to_join_is_alive_but_serves_no_requests() {
+    let cluster = an_hour_after_node_4_tried_to_join_an_unreachable_address();
+
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::Hang));
     assert_eq!(liveness_probe(&cluster, 4), Some(Health::Ok));
     assert!(matches!(readiness_probe(&cluster, 4), Some(Health::NotReady(_))));
     let all_nodes = [];
     assert_eq!(cluster.decommission_status(&address(4), &all_nodes), Err(RpcError::WaitingForInit));
-    assert_eq!(nodes_via(&cluster, 1).len(), 3, "the members never hear of it");
 }
 
 #[test]
@@ -421,7 +432,7 @@ fn removed_node_returns_with_its_id_and_mark_on_its_old_store() {
 #[test]
 fn fresh_store_at_the_address_of_a_removed_node_gets_a_new_id() {
     let mut cluster = cluster_with_node_4_removed();
-    // Node 4 runs again on its old store until just before the new start.
+    // The removed node 4 is restarted and then killed, so it still counts as live when the fresh store joins.
     join_node(&mut cluster, start_joining(4, &[1]));
     cluster.advance(seconds(600));
     cluster.kill_node(&address(4));
@@ -478,17 +489,22 @@ fn gossip_forgets_the_address_of_a_dead_node_after_two_hours() {
     assert_eq!(liveness_via(&cluster, 1).len(), 4, "the liveness record is kept");
 }
 
-/// Seen on V3.2.1: after all others restarted, `gossip_nodes` lacks the removed node and `kv_node_status`
-/// keeps it.
 #[test]
-fn full_restart_drops_a_removed_node_from_gossip_but_keeps_its_status() {
+fn rolling_restart_keeps_a_removed_node_in_gossip() {
     let mut cluster = cluster_with_node_4_removed();
 
     for n in 1..=3 {
         cluster.kill_node(&address(n));
         restart_and_wait(&mut cluster, n);
-        assert!(gossip_of(&cluster, 4).is_some(), "in a rolling restart, the members tell each other");
+        assert!(gossip_of(&cluster, 4).is_some(), "the running members tell the restarted one");
     }
+}
+
+/// Seen on V3.2.1: after all others restarted, `gossip_nodes` lacks the removed node and `kv_node_status`
+/// keeps it.
+#[test]
+fn full_restart_drops_a_removed_node_from_gossip_but_keeps_its_status() {
+    let mut cluster = cluster_with_node_4_removed();
 
     for n in 1..=3 {
         cluster.kill_node(&address(n));

@@ -15,10 +15,10 @@ use kwdb_scale_sim::model::Security;
 use observed_support::{INDEX, Replay, covered, uncovered};
 
 /// Number of recordings that the simulator does not support. Lower it when the list gets shorter.
-const UNCOVERED: usize = 110;
+const UNCOVERED_COUNT: usize = 110;
 
 /// `INDEX` names every recorded command of a real KWDB. A recording is covered if the simulator supports its
-/// command. The others are listed with a reason, and `UNCOVERED` is their expected number.
+/// command.
 #[test]
 fn every_recording_is_covered_or_listed_as_uncovered() {
     let uncovered = uncovered();
@@ -30,7 +30,12 @@ fn every_recording_is_covered_or_listed_as_uncovered() {
         INDEX.lines().count(),
         "a name is listed twice, or is no recording"
     );
-    assert_eq!(uncovered.len(), UNCOVERED, "the list changed: it may only shrink");
+}
+
+/// A recording of a real KWDB is uncovered if the simulator does not support its command.
+#[test]
+fn list_of_uncovered_recordings_does_not_grow() {
+    assert_eq!(uncovered().len(), UNCOVERED_COUNT, "lower the constant if the list has shrunk");
 }
 
 /// A recording of a real KWDB is covered if the simulator supports its command.

@@ -190,13 +190,9 @@ fn cluster_before(run: &Removal, seed: u64) -> Cluster {
     restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes)
 }
 
-/// One of four real nodes was decommissioned at KWDB's own pace, and its remaining replicas were counted at
-/// fixed times. The model must match those counts, the moves and the duration. It is random, so the test
-/// takes the mean of `RUNS` runs.
-#[test]
-#[ignore = "slow"]
-fn removal_at_kwdbs_own_pace_matches_measurements() {
-    let run = &ONE_OF_FOUR;
+/// Repeats the removal once for each seed. Returns its mean cost, and the mean number of replicas left at
+/// each time of `REPLICAS_LEFT_OVER_TIME`.
+fn mean_cost_and_replicas_left(run: &Removal) -> (Cost, [f64; REPLICAS_LEFT_OVER_TIME.len()]) {
     // This removal has only one step, which lists the node that leaves.
     let leaving = run.steps[0];
     let mut mean_left = [0.0; REPLICAS_LEFT_OVER_TIME.len()];
@@ -217,8 +213,19 @@ fn removal_at_kwdbs_own_pace_matches_measurements() {
         mean.moves += (cluster.replicas_added() - moves_before) as f64 / RUNS;
         mean.seconds += seconds_since(began, &cluster) / RUNS;
     }
+    (mean, mean_left)
+}
 
-    assert_cost_near("one of four", mean, run);
+/// One of four real nodes was decommissioned at KWDB's own pace, and its remaining replicas were counted at
+/// fixed times. The model must match those counts, the moves and the duration within a factor of 1.5.
+#[test]
+#[ignore = "slow"]
+fn removal_at_kwdbs_own_pace_matches_measurements() {
+    let run = &ONE_OF_FOUR;
+
+    let (mean_cost, mean_left) = mean_cost_and_replicas_left(run);
+
+    assert_cost_near("one of four", mean_cost, run);
     for ((at, measured), mean_left) in REPLICAS_LEFT_OVER_TIME.iter().zip(mean_left) {
         assert_near(&format!("left after {at} s"), mean_left, *measured as f64);
     }
