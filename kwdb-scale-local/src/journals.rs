@@ -117,28 +117,40 @@ impl Journal for NewJournal {
 
 #[cfg(test)]
 mod tests {
-    use kwdb_scale_core::execute::Record;
+    use kwdb_scale_core::execute::{End, Record};
     use kwdb_scale_core::jiff::Timestamp;
 
     use super::*;
 
+    async fn write_ended_journal(journals: &FileJournals, id: &str, ended_at: &str) {
+        let journal = journals.open(id).await.unwrap();
+        let first = JournalRecord { seq: 1, at: Timestamp::UNIX_EPOCH, record: Record::Admitted };
+        journal.append(&first).await.unwrap();
+
+        let record = Record::Ended { end: End::Done(Vec::new()) };
+        journal.append(&JournalRecord { seq: 2, at: ended_at.parse().unwrap(), record }).await.unwrap();
+    }
+
     #[tokio::test]
-    async fn recent_omits_only_old_journals_that_have_ended() {
+    async fn file_journals_meet_the_journals_contract() {
+        let dir = tempfile::tempdir().unwrap();
+        kwdb_scale_sim::contract::journals(&FileJournals::in_dir(dir.path())).await;
+    }
+
+    #[tokio::test]
+    async fn recent_lists_the_highest_id_the_last_to_end_and_unfinished_journals() {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
+        write_ended_journal(&journals, "1-ended-last", "2026-01-02T00:00Z").await;
+        write_ended_journal(&journals, "2-old", "2026-01-01T00:00Z").await;
+        write_ended_journal(&journals, "3-highest-id", "2026-01-01T00:00Z").await;
 
-        // The contract suite leaves journals that have all ended, among them `1-a`, `10` and `12`.
-        kwdb_scale_sim::contract::journals(&journals).await;
-        let ended_last = "1-a";
-        let highest_id = "12";
+        assert_eq!(journals.recent(1).await.unwrap(), ["1-ended-last", "3-highest-id"]);
 
-        // Of the ended journals, `recent(1)` keeps the latest by its end and the latest by its id.
-        assert_eq!(journals.recent(1).await.unwrap(), [ended_last, highest_id]);
-
-        // Without its final line break, the last record is torn, so this old journal has not ended.
-        let ended = std::fs::read_to_string(journals.path("10")).unwrap();
-        std::fs::write(journals.path("0-torn"), ended.trim_end()).unwrap();
-        assert_eq!(journals.recent(1).await.unwrap(), ["0-torn", ended_last, highest_id]);
+        // A record without its line break does not count, so this copy of the old journal is unfinished.
+        let old = std::fs::read_to_string(journals.path("2-old")).unwrap();
+        std::fs::write(journals.path("0-unfinished"), old.trim_end()).unwrap();
+        assert_eq!(journals.recent(1).await.unwrap(), ["0-unfinished", "1-ended-last", "3-highest-id"]);
     }
 
     #[tokio::test]

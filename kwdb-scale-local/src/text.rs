@@ -54,22 +54,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_above_the_limit_is_refused() {
+    fn a_file_exactly_at_the_limit_is_read() {
         const MIB: usize = 1 << 20;
-        const GIB: u64 = 1 << 30;
         let limit_in_mib = 1;
 
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, vec![b'x'; MIB]).unwrap();
         assert_eq!(read_text_up_to(file.path(), limit_in_mib).unwrap().len(), MIB);
+    }
 
-        // `read_text` has a limit of 256 MiB.
+    #[test]
+    fn an_endless_file_is_refused_at_the_limit() {
+        let limit_in_mib = 1;
+        let error = read_text_up_to(Path::new("/dev/zero"), limit_in_mib).unwrap_err();
+        assert!(error.to_string().contains("larger than the limit"));
+    }
+
+    #[test]
+    fn a_huge_file_is_refused_by_default() {
+        const GIB: u64 = 1 << 30;
+        let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(4 * GIB).unwrap();
-        let huge = read_text(file.path());
-        let endless = read_text_up_to(Path::new("/dev/zero"), limit_in_mib);
-        for result in [huge, endless] {
-            assert!(result.unwrap_err().to_string().contains("larger than the limit"));
-        }
+
+        assert!(read_text(file.path()).unwrap_err().to_string().contains("larger than the limit"));
     }
 
     const TEXT: &str = "[cluster]\r\nlabel = \"北\"\r\n";

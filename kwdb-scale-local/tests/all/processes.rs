@@ -236,12 +236,13 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
 }
 
 #[tokio::test]
-async fn kwbase_variables_of_the_caller_are_cleared() {
+async fn a_command_inherits_all_variables_except_kwbase_ones_and_the_locale() {
     // The test runs itself again as a child process, to get these variables.
     let is_parent = std::env::var_os(CHILD_DIR_VARIABLE).is_none();
     if is_parent {
         let unused_dir = Path::new("/");
-        let status = rerun_test_as_child("kwbase_variables_of_the_caller_are_cleared", unused_dir)
+        let this_test = "a_command_inherits_all_variables_except_kwbase_ones_and_the_locale";
+        let status = rerun_test_as_child(this_test, unused_dir)
             .envs([
                 ("KWBASE_URL", "postgres://x"),
                 ("KWBASE_CERTS_DIR", "/nowhere"),
@@ -255,12 +256,12 @@ async fn kwbase_variables_of_the_caller_are_cleared() {
         return;
     }
 
+    // Only the child gets here.
     assert!(std::env::var_os("KWBASE_URL").is_some());
     let output = LocalTransport::any_host().run(&n1(), &sh("env; echo \"$KWDB_SCALE_KEPT\"")).await.unwrap();
     assert!(!output.stdout.contains("KWBASE_"), "{}", output.stdout);
-
-    // The command inherits the other variables, except that its locale is always `C`.
-    assert!(output.stdout.contains("LC_ALL=C\n") && output.stdout.ends_with("kept\n"), "{}", output.stdout);
+    assert!(output.stdout.contains("LC_ALL=C\n"), "{}", output.stdout);
+    assert!(output.stdout.ends_with("kept\n"), "{}", output.stdout);
 }
 
 #[tokio::test]
