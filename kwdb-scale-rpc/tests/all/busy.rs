@@ -194,13 +194,16 @@ async fn a_call_to_a_server_that_stays_overloaded_fails_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn a_hanging_call_is_retried_on_a_new_channel() {
+async fn a_hanging_call_is_retried_on_a_new_connection() {
     let fake = Fake::start(vec![Reply::Hang, Reply::Node4IsEmpty]).await;
     let rpc = AdminRpc::builder().attempt_timeout(Duration::from_millis(200)).build().unwrap();
     rpc.status(&fake.gateway(), &[NodeId(4)], DEADLINE).await.unwrap();
     assert_eq!(fake.counts(), Counts { connections: 2, calls: 2 });
+}
 
-    // Every attempt hangs.
+#[tokio::test]
+async fn a_call_fails_at_the_deadline_if_every_attempt_hangs() {
+    let rpc = AdminRpc::builder().attempt_timeout(Duration::from_millis(200)).build().unwrap();
     let fake = Fake::start(vec![Reply::Hang]).await;
     let error = fails(rpc.status(&fake.gateway(), &[NodeId(4)], Duration::from_millis(500)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
@@ -220,7 +223,7 @@ async fn a_hanging_enqueue_is_not_retried() {
 
 #[tokio::test]
 async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
-    // The server repeats its last reply. `mark` first asks for the status, and then sets the flag.
+    // `mark` first asks for the status, which succeeds. The server disconnects at every later call.
     let fake = Fake::start(vec![Reply::Node4IsEmpty, Reply::Disconnect]).await;
     let rpc = insecure();
     let via = fake.gateway();
@@ -229,6 +232,8 @@ async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
 
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.kind().may_have_been_done());
+
+    // The client repeats a call once if a reused connection breaks.
     let Counts { connections, calls } = fake.counts();
     assert_eq!(connections, 2, "the existing connection and a new one");
     assert_eq!(calls, 3, "the status check and two attempts to decommission");
@@ -320,8 +325,10 @@ async fn an_unknown_server_error_is_passed_on_verbatim() {
     let error = fails(insecure().status(&fake.gateway(), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Other, "{error}");
     assert!(error.to_string().contains("raft: stopped [UNKNOWN]"), "{error}");
+}
 
-    // In contrast, a known message gets a kind of its own.
+#[tokio::test]
+async fn a_node_that_is_shutting_down_gives_its_own_error_kind() {
     let fake = Fake::start(vec![Reply::Code(Code::Unavailable, "node is shutting down")]).await;
     let error = fails(insecure().status(&fake.gateway(), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::ShuttingDown, "{error}");
@@ -359,18 +366,24 @@ async fn start_http1_server() -> Address {
 }
 
 #[tokio::test]
-async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
+async fn a_call_to_an_http_port_fails_with_a_hint_at_the_rpc_address() {
     let http = start_http1_server().await;
     let error = fails(with_short_timeouts().status(&gateway(1, &http), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
     assert!(error.to_string().contains("RPC address"), "{error}");
+}
 
+#[tokio::test]
+async fn a_port_that_stays_silent_gives_a_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::new(silent.local_addr().unwrap().to_string());
     let error = fails(with_short_timeouts().status(&gateway(1, &address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("sent nothing"), "{error}");
+}
 
+#[tokio::test]
+async fn a_grpc_server_without_the_method_is_unsupported() {
     let fake = Fake::start(vec![Reply::Code(Code::Unimplemented, "unknown method Decommission")]).await;
     let error = fails(with_short_timeouts().status(&fake.gateway(), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unsupported, "{error}");

@@ -39,13 +39,14 @@ async fn the_rpc_client_meets_the_decommission_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn decommissioning_is_refused_on_a_single_replica_cluster() {
+async fn a_single_replica_cluster_refuses_decommission_and_recommission_but_not_status() {
     let no_certs = None;
     let table_ranges = 0;
     let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), no_certs, table_ranges).await;
     let rpc = insecure();
     let (_port_reservation, closed_port) = refusing_address().unwrap();
 
+    // The contract asserts that decommissioning is refused.
     contract::decommission_control_single_replica(&ControlFixture {
         control: &rpc,
         facts: &facts(&sim),
@@ -59,7 +60,6 @@ async fn decommissioning_is_refused_on_a_single_replica_cluster() {
     let error = fails(rpc.recommission(&sim.via(1), &[NodeId(2)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::SingleReplica, "{}", error.chain());
 
-    // A status request works even in single-replica mode.
     let status = rpc.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(2));
     assert!(!status[0].decommissioning);
@@ -82,13 +82,13 @@ async fn no_node_is_decommissioned_if_one_id_is_unknown() {
     assert!(all.iter().all(|s| !s.decommissioning && s.is_live), "{all:?}");
 }
 
-/// This is why the client checks all ids before it decommissions any node.
 #[tokio::test]
-async fn the_simulated_server_decommissions_the_nodes_before_an_unknown_id() {
+async fn an_unknown_id_leaves_a_decommission_half_done_if_the_client_is_bypassed() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let rpc = insecure();
     let via = sim.via(1);
 
+    // The server marks the nodes one by one, and fails at 99. Our client checks all ids first to avoid that.
     let direct_call = sim.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
     assert!(direct_call.is_err());
     let node_4 = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
@@ -203,35 +203,47 @@ async fn wait_until_stopped(lifecycle: &impl NodeLifecycle, node: &StopNode) {
 }
 
 #[tokio::test]
-async fn a_drain_reports_its_progress_and_leaves_the_node_running() {
+async fn a_drain_reports_its_progress_from_start_to_end() {
     let sim = SimCluster::plain(4, Pace::Times(5.0)).await;
     let world = World::over(Arc::clone(&sim.cluster));
     let reports = Arc::new(Mutex::new(Vec::new()));
     let shared_reports = Arc::clone(&reports);
-    let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle).with_progress(move |node, progress| {
-        shared_reports.lock().unwrap().push((node.node, progress.clone()))
-    });
+    let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle)
+        .with_progress(move |_, progress| shared_reports.lock().unwrap().push(progress.clone()));
     let four = stop_request(&sim, 4);
 
-    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running);
     let before = insecure().drain_progress(&four.address, DEADLINE).await.unwrap();
     assert!(!before.is_draining && before.description.is_empty(), "{before:?}");
 
     lifecycle.drain(&four).await.unwrap();
-    let steps: Vec<_> = reports.lock().unwrap().iter().map(|(_, progress)| progress.clone()).collect();
-    assert!(!steps[0].is_draining, "the first report precedes the drain");
-    assert_eq!(steps[0].remaining, 0);
 
-    assert!(steps[1].is_draining, "{steps:?}");
-    assert!(steps[1].remaining > 1, "the work is one liveness record and some leases: {steps:?}");
+    let reports = reports.lock().unwrap();
+    let first = &reports[0];
+    assert!(!first.is_draining, "the first report precedes the drain");
+    assert_eq!(first.remaining, 0);
+
+    let second = &reports[1];
+    assert!(second.is_draining, "{reports:?}");
+    assert!(second.remaining > 1, "the work is one liveness record and some leases: {reports:?}");
     let text_before_lease_count = "liveness record: 1, range lease iterations: ";
-    assert!(steps[1].description.starts_with(text_before_lease_count), "{steps:?}");
+    assert!(second.description.starts_with(text_before_lease_count), "{reports:?}");
 
-    let last = steps.last().unwrap();
+    let last = reports.last().unwrap();
     assert!(last.is_draining);
     assert_eq!(last.remaining, 0);
+}
 
-    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "a drained node runs on");
+#[tokio::test]
+async fn a_drain_leaves_the_node_running() {
+    let sim = SimCluster::plain(4, Pace::Times(5.0)).await;
+    let world = World::over(Arc::clone(&sim.cluster));
+    let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle);
+    let four = stop_request(&sim, 4);
+    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running);
+
+    lifecycle.drain(&four).await.unwrap();
+
+    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running);
 }
 
 #[tokio::test]
@@ -369,9 +381,17 @@ async fn the_client_reconnects_after_a_node_restarts() {
     tokio::time::sleep(time_to_start).await;
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(4));
+}
 
-    // The new channel also carries many concurrent calls.
+#[tokio::test]
+async fn one_channel_carries_many_concurrent_calls() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let rpc = insecure();
+    let via = sim.via(4);
     let nodes = [NodeId(1)];
+    // The first call opens the channel.
+    rpc.status(&via, &nodes, DEADLINE).await.unwrap();
+
     let crowd = (0..50).map(|_| rpc.status(&via, &nodes, DEADLINE));
     for answer in join_all(crowd).await {
         answer.unwrap();
@@ -504,30 +524,36 @@ async fn three_nodes_and_a_range_on_all() -> (SimCluster, RangeId) {
 }
 
 #[tokio::test]
-async fn enqueue_reports_an_unknown_range_queue_or_node() {
+async fn enqueue_reports_that_a_node_has_no_replica_of_an_unknown_range() {
+    let (sim, _) = three_nodes_and_a_range_on_all().await;
+    let job = EnqueueRange::replicate(NodeId(2), RangeId(9_999));
+
+    let answers = insecure().enqueue_range(&sim.via(1), &job, DEADLINE).await.unwrap();
+
+    let error = answers[0].error.as_ref().unwrap();
+    assert_eq!(error.kind, EnqueueErrorKind::NoReplica);
+    assert_eq!(error.text, "n2 has no replica for r9999");
+}
+
+#[tokio::test]
+async fn enqueue_reports_a_misspelled_queue() {
     let (sim, range) = three_nodes_and_a_range_on_all().await;
-    let rpc = insecure();
-    let via = sim.via(1);
-    let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
-
-    let stale = enqueue(EnqueueRange::replicate(NodeId(2), RangeId(9_999))).await.unwrap();
-    let error = stale[0].error.clone().unwrap();
-    assert_eq!(
-        (error.kind, error.text.as_str()),
-        (EnqueueErrorKind::NoReplica, "n2 has no replica for r9999")
-    );
-
     let job = EnqueueRange { queue: "replicat".to_owned(), ..EnqueueRange::replicate(NodeId(2), range) };
-    let error = enqueue(job).await.unwrap()[0].error.clone().unwrap();
-    assert_eq!(
-        (error.kind, error.text.as_str()),
-        (EnqueueErrorKind::Other, "unknown queue type \"replicat\"")
-    );
 
-    assert_eq!(
-        fails(enqueue(EnqueueRange::replicate(NodeId(99), range)).await).kind(),
-        PortErrorKind::UnknownNode
-    );
+    let answers = insecure().enqueue_range(&sim.via(1), &job, DEADLINE).await.unwrap();
+
+    let error = answers[0].error.as_ref().unwrap();
+    assert_eq!(error.kind, EnqueueErrorKind::Other);
+    assert_eq!(error.text, "unknown queue type \"replicat\"");
+}
+
+#[tokio::test]
+async fn enqueue_on_an_unknown_node_fails() {
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
+    let job = EnqueueRange::replicate(NodeId(99), range);
+
+    let error = fails(insecure().enqueue_range(&sim.via(1), &job, DEADLINE).await);
+    assert_eq!(error.kind(), PortErrorKind::UnknownNode);
 }
 
 #[tokio::test]
@@ -584,20 +610,28 @@ async fn enqueue_reports_a_dead_node_as_unreachable() {
     let (sim, range) = three_nodes_and_a_range_on_all().await;
     let rpc = insecure();
     let via = sim.via(1);
-    let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
+    let node_2 = &sim.addresses[1];
+    sim.cluster.lock().unwrap().kill_node(node_2);
 
-    // Node 2 dies.
-    sim.cluster.lock().unwrap().kill_node(&sim.addresses[1]);
-    let down = enqueue(EnqueueRange::replicate(NodeId(2), range)).await.unwrap();
-    assert_eq!(
-        (down[0].node, down[0].error.as_ref().unwrap().kind),
-        (Some(NodeId(2)), EnqueueErrorKind::NodeUnreachable)
-    );
+    // `enqueue_range` succeeds, and has the error in its answer for that node.
+    let job = EnqueueRange::replicate(NodeId(2), range);
+    let answers = rpc.enqueue_range(&via, &job, DEADLINE).await.unwrap();
+    assert_eq!(answers[0].node, Some(NodeId(2)));
+    assert_eq!(answers[0].error.as_ref().unwrap().kind, EnqueueErrorKind::NodeUnreachable);
+
+    // `enqueue` turns that answer into a failure.
     let error = fails(rpc.enqueue(&via, NodeId(2), range, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
+}
 
-    // The dead node is also reported in a request to all nodes.
-    let all = enqueue(job_for_every_node(range)).await.unwrap();
+#[tokio::test]
+async fn enqueue_on_every_node_reports_a_dead_one_as_unreachable() {
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
+    let node_2 = &sim.addresses[1];
+    sim.cluster.lock().unwrap().kill_node(node_2);
+
+    let all = insecure().enqueue_range(&sim.via(1), &job_for_every_node(range), DEADLINE).await.unwrap();
+
     let down = all.iter().find(|a| a.node == Some(NodeId(2))).and_then(|a| a.error.clone()).unwrap();
     assert_eq!(down.kind, EnqueueErrorKind::NodeUnreachable);
     assert!(down.text.starts_with("failed to dial into node 2 ("), "{down:?}");

@@ -167,45 +167,59 @@ async fn a_closed_port_counts_as_a_stopped_node_only_if_its_host_cannot_be_inspe
 /// `mark_under_way` and `work_under_way` search hosts for a command that an earlier run has left running.
 /// With the fake commands, that search always fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_search_for_leftover_commands_is_an_error_only_if_a_host_is_known() {
+async fn a_failed_search_for_leftover_commands_is_an_error_only_if_the_work_names_a_host() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let (chosen, commands) = choose_rpc_over_fake_commands(&sim).await;
     let via = sim.via(1);
     let four = NodeId(4);
 
-    // Without a host, no command can have run.
+    // This mark and this stop name no host, so they cannot have run a command. The failure is ignored.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
     let work = BegunWork::Stop { node: stop_request_without_host(&sim, 4), via: vec![via.clone()] };
     assert_eq!(chosen.lifecycle.work_under_way(&work).await.unwrap(), None);
 
-    let with_known_host = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
-    assert!(chosen.control.mark_under_way(&with_known_host).await.is_err());
-    assert_eq!(commands.take_calls(), Vec::<&str>::new());
+    let mark_on_n4 = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
+    assert!(chosen.control.mark_under_way(&mark_on_n4).await.is_err());
+    assert_eq!(commands.take_calls(), Vec::<&str>::new(), "a search must not mark or stop anything");
+}
+
+async fn demand_rpc_except_for_marks(sim: &SimCluster) -> (Chosen, Arc<Commands>) {
+    let commands = Arc::new(Commands::default());
+    let prefer = Prefer::new(Ok(insecure()), commands.clone()).with_marks_on_hosts(true);
+    (prefer.demand(&[sim.via(1)], "a test").await.unwrap(), commands)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_decommission_script_runs_as_a_command_although_the_rpc_is_chosen() {
+async fn the_description_of_a_demanded_rpc_says_if_marks_run_on_hosts() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
     let via = sim.via(1);
-    let four = NodeId(4);
 
-    // `with_marks_on_hosts` stands for a decommission script, and `demand` insists on the RPC.
     let demanded_by = "a test";
-    let chosen = Prefer::new(Ok(insecure()), commands.clone())
+    let chosen = Prefer::new(Ok(insecure()), commands)
         .with_marks_on_hosts(true)
         .demand(std::slice::from_ref(&via), demanded_by)
         .await
         .unwrap();
+
     assert!(chosen.means.marks_on_hosts());
     let text = format!(
         "the admin RPC ({demanded_by}; node 1 at {} accepts it; marks by commands on hosts)",
         via.address
     );
     assert_eq!(chosen.means.to_string(), text);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn marks_on_hosts_run_as_commands_although_the_rpc_is_chosen() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let (chosen, commands) = demand_rpc_except_for_marks(&sim).await;
+    let via = sim.via(1);
+    let four = NodeId(4);
 
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
+
     let status = chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap();
     assert!(!status[0].decommissioning, "the mark went to the fake command, which only records it");
     assert_eq!(commands.take_calls(), ["mark"]);
@@ -214,82 +228,97 @@ async fn a_decommission_script_runs_as_a_command_although_the_rpc_is_chosen() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_node_under_systemd_is_stopped_by_a_command_when_the_rpc_is_chosen() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
-    let commands = Arc::new(Commands::default());
-    let prefer = Prefer::new(Ok(insecure()), commands.clone()).with_marks_on_hosts(true);
-    let chosen = prefer.demand(&[sim.via(1)], "a test").await.unwrap();
+    let (chosen, commands) = demand_rpc_except_for_marks(&sim).await;
 
     // The fake commands report that a unit owns the node on `systemd-host`.
     chosen.lifecycle.stop(&stop_request_on_host(&sim, 4, "systemd-host")).await.unwrap();
     chosen.lifecycle.process(&stop_request_on_host(&sim, 4, "systemd-host")).await.unwrap();
+    assert_eq!(commands.take_calls(), ["stop", "process"]);
 
     // Any other node is stopped over the RPC, which refuses because node 3 is not decommissioning.
     let error = fails(chosen.lifecycle.stop(&stop_request_on_host(&sim, 3, "n3")).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
-    assert_eq!(commands.take_calls(), ["stop", "process"]);
+    assert_eq!(commands.take_calls(), Vec::<&str>::new());
 }
 
-/// Copies a client, or the kind and the full text of its error.
-fn copy_of(rpc: &Result<AdminRpc, PortError>) -> Result<AdminRpc, PortError> {
-    match rpc {
-        Ok(rpc) => Ok(rpc.clone()),
-        Err(e) => Err(PortError::new(e.kind(), e.chain())),
+/// Asserts that `choose` gives host commands, and names `reason` for that.
+async fn assert_falls_back_to_commands(rpc: Result<AdminRpc, PortError>, gateways: &[Gateway], reason: &str) {
+    let commands = Arc::new(Commands::default());
+    let chosen = Prefer::new(rpc, commands.clone()).choose(gateways).await;
+
+    let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
+    assert!(why.starts_with("the admin RPC is not available: ") && why.contains(reason), "{why}");
+    assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
+    assert!(chosen.queue.is_none(), "commands cannot enqueue ranges");
+
+    // Even a gateway that would accept the RPC is not called.
+    let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
+    let status = chosen.control.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
+    assert_eq!(status, None, "commands have no status call");
+    chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
+    assert_eq!(commands.take_calls(), ["mark"]);
+}
+
+async fn assert_demand_fails(rpc: Result<AdminRpc, PortError>, gateways: &[Gateway], kind: PortErrorKind) {
+    let error = fails(Prefer::new(rpc, Arc::new(Commands::default())).demand(gateways, "a test").await);
+    assert_eq!(error.kind(), kind, "{}", error.chain());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rpc_is_unavailable_without_a_gateway_that_listens() {
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
+    let dead_gateway = vec![gateway(ANY_NODE, &closed_port)];
+    let no_gateway = Vec::new();
+
+    for (gateways, reason) in [(dead_gateway, "refused"), (no_gateway, "no live remaining member is known")] {
+        assert_falls_back_to_commands(Ok(with_short_timeouts()), &gateways, reason).await;
+        assert_demand_fails(Ok(with_short_timeouts()), &gateways, PortErrorKind::Unreachable).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unavailable_rpc_falls_back_to_host_commands_unless_it_is_demanded() {
+async fn the_rpc_is_unavailable_with_tls_to_an_insecure_cluster() {
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
-    let commands = Arc::new(Commands::default());
-    let (_port_reservation, closed_port) = refusing_address().unwrap();
-    let dead_gateway = gateway(ANY_NODE, &closed_port);
     let certs = tempfile::tempdir().unwrap();
     kwdb_scale_sim::certs::create(certs.path(), &["127.0.0.1"], &["root"]).unwrap();
-    let tls = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "root")).build();
-    let without_certificate = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "nobody")).build();
+    let rpc = || AdminRpc::builder().security(Secure::certs_dir(certs.path(), "root")).build();
 
-    let port_is_closed = (Ok(with_short_timeouts()), vec![dead_gateway]);
-    let no_gateway = (Ok(with_short_timeouts()), Vec::new());
-    let tls_to_insecure_cluster = (tls, vec![sim.via(1)]);
-    let certificate_is_missing = (without_certificate, vec![sim.via(1)]);
-
-    for ((rpc, gateways), reason, error_if_demanded) in [
-        (port_is_closed, "refused", PortErrorKind::Unreachable),
-        (no_gateway, "no live remaining member is known", PortErrorKind::Unreachable),
-        (tls_to_insecure_cluster, "TLS", PortErrorKind::Tls),
-        (certificate_is_missing, "client.nobody.crt", PortErrorKind::NotFound),
-    ] {
-        let chosen = Prefer::new(copy_of(&rpc), commands.clone()).choose(&gateways).await;
-        let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
-        assert!(why.starts_with("the admin RPC is not available: ") && why.contains(reason), "{why}");
-        assert!(chosen.queue.is_none(), "commands cannot enqueue ranges");
-        assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
-        // Commands have no status call.
-        assert_eq!(chosen.control.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
-
-        // After the fallback, a mark runs as a command.
-        chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
-        assert_eq!(commands.take_calls(), ["mark"]);
-
-        // A caller that demands the RPC gets the error instead.
-        let error = fails(Prefer::new(copy_of(&rpc), commands.clone()).demand(&gateways, "a test").await);
-        assert_eq!(error.kind(), error_if_demanded, "{}", error.chain());
-    }
+    let reason = "TLS";
+    assert_falls_back_to_commands(rpc(), &[sim.via(1)], reason).await;
+    assert_demand_fails(rpc(), &[sim.via(1)], PortErrorKind::Tls).await;
 }
 
-/// Only the RPC can tell how far replicas have caught up. If commands are used because the RPC is
-/// unreachable, that question must fail. It gives `None`, for "not supported", only if the user has chosen
-/// commands.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rpc_is_unavailable_for_a_user_without_a_certificate() {
+    let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
+    let certs = tempfile::tempdir().unwrap();
+    kwdb_scale_sim::certs::create(certs.path(), &["127.0.0.1"], &["root"]).unwrap();
+    let rpc = || AdminRpc::builder().security(Secure::certs_dir(certs.path(), "nobody")).build();
+
+    let reason = "client.nobody.crt";
+    assert_falls_back_to_commands(rpc(), &[sim.via(1)], reason).await;
+    assert_demand_fails(rpc(), &[sim.via(1)], PortErrorKind::NotFound).await;
+}
+
+/// Only the RPC can tell how far replicas have caught up, so commands cannot answer in its place.
 #[tokio::test]
-async fn raft_progress_fails_in_an_outage_and_is_absent_only_if_commands_were_asked_for() {
+async fn raft_progress_fails_after_a_fallback_from_an_unreachable_rpc() {
     let (_port_reservation, closed_port) = refusing_address().unwrap();
-    let prefer = || Prefer::new(Ok(with_short_timeouts()), Arc::new(Commands::default()));
+    let prefer = Prefer::new(Ok(with_short_timeouts()), Arc::new(Commands::default()));
     let ranges = [RangeId(1)];
 
-    let fallback = prefer().choose(&[gateway(ANY_NODE, &closed_port)]).await;
+    let fallback = prefer.choose(&[gateway(ANY_NODE, &closed_port)]).await;
     let error = fails(fallback.control.raft_progress(&closed_port, &ranges, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
+}
+
+#[tokio::test]
+async fn raft_progress_is_unsupported_if_the_user_has_chosen_commands() {
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
+    let prefer = Prefer::new(Ok(with_short_timeouts()), Arc::new(Commands::default()));
+    let ranges = [RangeId(1)];
 
     let chosen_by = "a test";
-    let configured = prefer().by_commands(chosen_by);
+    let configured = prefer.by_commands(chosen_by);
     assert_eq!(configured.control.raft_progress(&closed_port, &ranges, DEADLINE).await.unwrap(), None);
 }
