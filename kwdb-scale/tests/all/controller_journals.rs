@@ -152,10 +152,10 @@ async fn old_addition_counts_against_the_limit_of_one_a_day() {
     assert_eq!(scene.decide(with_n5()).await, Decision::Add("n5".into()));
 }
 
-/// In the recorded journals, an older release began to remove n4, and a person undid that. `RELEASE_TOKEN` is
-/// what that release offered for ending the hold.
+/// In the recorded journals, an older release began to remove n4, and a person undid that. A controller
+/// repeats such a removal only when it is given the token of its alert, which was `RELEASE_TOKEN` then.
 #[tokio::test]
-async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
+async fn token_of_an_older_release_still_allows_repeating_an_undone_removal() {
     let scene = Scene::with_recorded_journals(
         "60d1aeaa/controller/undone-removal",
         four_nodes_and_three_free_hosts(),

@@ -147,8 +147,15 @@ async fn unknown_host_in_maintenance_raises_an_alert() {
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n5");
     assert_eq!(scene.alert_log(), "raised `unknown-maintenance`");
+}
 
-    // The alert stays while nodes are down.
+#[tokio::test]
+async fn alert_for_an_unknown_host_in_maintenance_stays_while_nodes_are_down() {
+    let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
+    // n55 does not exist.
+    scene.site.state().maintenance = vec!["n5", "n55"];
+    scene.run_for(20 * MINUTE).await;
+
     scene.world.kill("n5");
     scene.run_for(HOUR).await;
     scene.world.kill("n2");

@@ -33,10 +33,11 @@ async fn machine_is_fenced_only_if_a_majority_confirms_that_its_node_is_down() {
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
+/// One of the nodes may have been fenced, and must then stay off.
 #[test]
-fn alert_for_several_nodes_advises_no_restart_because_one_may_be_fenced() {
+fn alert_for_several_down_nodes_does_not_advise_a_restart() {
     let text = Alert::SeveralDown(vec![NodeId(3), NodeId(4)]).to_string();
-    assert!(text.contains("leave a node off"), "{text}");
+    assert!(text.contains("leave a node off if it is being removed or replaced"), "{text}");
     assert!(!text.contains("restart"), "{text}");
 }
 
@@ -172,31 +173,45 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
     assert_eq!(scene.alert_log(), "");
 }
 
-#[tokio::test(start_paused = true)]
-async fn controller_compares_rows_only_once_when_it_plans_a_repair_with_two_spares() {
-    let mut scene = Scene::four_members_and_two_spares().await;
-    // The cluster gets a time-series table, and `spy` records each query that counts its rows.
-    create_time_series_table(&scene.world);
-    let spy = RowCounter::new(&scene.world);
-    let same_spy = spy.clone();
-    scene.restart_with_ports(move |ports| Ports { facts: same_spy.clone(), ..ports }).await;
+impl Scene {
+    /// Returns a spy that records each query for the row counts of replicas.
+    async fn restart_with_spy_on_row_counts(&mut self) -> Arc<RowCounter> {
+        let spy = RowCounter::new(&self.world);
+        let shared = spy.clone();
+        self.restart_with_ports(move |ports| Ports { facts: shared.clone(), ..ports }).await;
+        spy
+    }
+}
 
-    // No rows are counted before the repair is planned, which is after an hour.
+#[tokio::test(start_paused = true)]
+async fn controller_counts_no_rows_before_a_node_counts_as_lost() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    create_time_series_table(&scene.world);
+    let spy = scene.restart_with_spy_on_row_counts().await;
+
     scene.world.cut_off("n3");
     scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
     assert_eq!(spy.take_counts().len(), 0);
+}
 
-    // Missing rows on n2 make the controller refuse the repair, so only its planning has counted rows.
+#[tokio::test(start_paused = true)]
+async fn planning_a_repair_compares_rows_once_and_not_for_each_spare() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    create_time_series_table(&scene.world);
+    let spy = scene.restart_with_spy_on_row_counts().await;
+    scene.world.cut_off("n3");
+    scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
+
+    // n2 loses rows, so the controller plans the repair of n3 but does not run it.
     scene.world.cluster().lose_rows(NodeId(2));
     assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
+    let queries_for_planning = spy.take_counts().len();
 
-    // Planning for both spares has counted rows as often as one comparison does.
-    let queries_for_two_spares = spy.take_counts().len();
     let comparison = scene.cluster.compare_rows(ignore_progress).await.unwrap();
     let queries_for_one_comparison = spy.take_counts().len();
     assert!(comparison.finding.is_some());
-    assert_eq!(queries_for_two_spares, queries_for_one_comparison);
+    assert_eq!(queries_for_planning, queries_for_one_comparison);
 }
 
 #[tokio::test(start_paused = true)]
@@ -214,7 +229,7 @@ async fn running_node_is_not_fenced_if_another_lacks_rows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn controller_cannot_ignore_short_replicas() {
+async fn addition_is_refused_for_missing_rows_even_if_the_service_asks_to_ignore_them() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // The replicas of a time-series table on n2 become short of rows.
     create_time_series_table(&scene.world);
@@ -275,7 +290,7 @@ fn four_members_and_a_spare_on_separate_machines() -> World {
 }
 
 /// Starts four members, where an inspection of n3 reaches the machine of n2.
-async fn scene_where_n2_answers_for_n3(sync_period: &str) -> Scene {
+async fn scene_where_inspecting_n3_reaches_n2(sync_period: &str) -> Scene {
     let world = four_members_and_a_spare_on_separate_machines();
     world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
 
@@ -286,11 +301,13 @@ async fn scene_where_n2_answers_for_n3(sync_period: &str) -> Scene {
     scene
 }
 
+/// The controller inspects a host to learn if its node still runs. If it reaches another machine, it must
+/// assume that the node does.
 #[tokio::test(start_paused = true)]
-async fn dead_node_is_fenced_although_another_machine_answers_for_it() {
+async fn dead_node_whose_host_cannot_be_verified_is_fenced_if_no_rows_are_at_risk() {
     // Time-series writes reach the disks at once, so the fence is safe even if n3 still runs.
     let sync_period = "0s";
-    let mut scene = scene_where_n2_answers_for_n3(sync_period).await;
+    let mut scene = scene_where_inspecting_n3_reaches_n2(sync_period).await;
 
     scene.world.kill("n3");
     scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
@@ -299,12 +316,14 @@ async fn dead_node_is_fenced_although_another_machine_answers_for_it() {
     assert_eq!(scene.alert_log(), "");
 }
 
+/// The controller inspects a host to learn if its node still runs. If it reaches another machine, it must
+/// assume that the node does.
 #[tokio::test(start_paused = true)]
-async fn dead_node_counts_as_running_if_another_machine_answers_for_it() {
+async fn dead_node_whose_host_cannot_be_verified_is_not_fenced_if_rows_are_at_risk() {
     // Time-series writes reach the disks only every 10 s. A running node may then have the only copy of
     // recent rows, and is not fenced.
     let sync_period = "10s";
-    let mut scene = scene_where_n2_answers_for_n3(sync_period).await;
+    let mut scene = scene_where_inspecting_n3_reaches_n2(sync_period).await;
 
     scene.world.kill("n3");
     scene.run_for(UNTIL_LOST + 10 * MINUTE).await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use kwdb_scale::controller::{
     Alert, Controller, Decision, Desired, Fence, Limits, Overview, Platform, Report, Wait,
 };
-use kwdb_scale::core::ports::{FactSource, PortError, Ports};
+use kwdb_scale::core::ports::{FactSource, NodeLifecycle, PortError, Ports};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Call, Config, Faulty, Link, MemStore, SimHost, World};
@@ -298,6 +298,7 @@ async fn lost_machine_is_replaced_after_an_hour_by_a_spare_that_answers() {
 async fn repair_is_not_reported_to_the_service_as_an_addition() {
     let scene = scene_after_n6_has_replaced_n3().await;
 
+    // In each round, the controller tells the service how long ago it last added a node.
     assert_eq!(scene.site.state().since_last_addition, None);
 }
 
@@ -323,22 +324,31 @@ async fn spare_stays_only_while_the_host_that_it_replaced_is_a_desired_member() 
     assert_eq!(scene.count_operations().await, 1, "only the repair has run");
 }
 
-/// All nodes are down for two hours, and n4 does not return. Its hour until a fence begins only when the
-/// cluster can be read again.
-#[tokio::test]
-async fn outage_of_the_site_does_not_count_towards_a_loss() {
+async fn scene_where_only_n4_stays_down_after_a_total_outage_of(duration: Duration) -> Scene {
     let mut scene = Scene::four_members_and_two_spares().await;
     assert!(["n1", "n2", "n3", "n4"].iter().all(|host| scene.world.kill(host)));
-    scene.run_for(2 * HOUR).await;
+    scene.run_for(duration).await;
     assert!(["n1", "n2", "n3"].iter().all(|host| scene.world.restart(host)));
+    scene
+}
 
-    // The alert `failing` stood while the cluster could not be read. n4 stays down, which is an alert once
-    // the controller has seen it for 15 minutes.
+#[tokio::test]
+async fn outage_of_all_nodes_does_not_count_towards_the_hour_until_a_fence() {
+    let mut scene = scene_where_only_n4_stays_down_after_a_total_outage_of(2 * HOUR).await;
+
+    scene.run_for(50 * MINUTE).await;
+    assert_eq!(scene.fenced_hosts(), "");
+}
+
+#[tokio::test]
+async fn node_that_stays_down_after_an_outage_of_all_nodes_raises_an_alert_only_after_15_minutes() {
+    let mut scene = scene_where_only_n4_stays_down_after_a_total_outage_of(2 * HOUR).await;
+
+    // The alert `failing` stood while the cluster could not be read.
     scene.run_for(14 * MINUTE).await;
     assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`");
-    // A fence needs an hour, and only the 14 + 36 minutes since the outage count.
+
     scene.run_for(36 * MINUTE).await;
-    assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`, raised `down`");
 }
 
@@ -479,12 +489,22 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
     assert!(matches!(scene.run_for(25 * MINUTE).await, Decision::Wait(Wait::BetweenChanges(_))));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n7");
-    let since_addition = scene.site.state().since_last_addition.expect("the service is told of the addition");
-    let about_25_minutes = 20 * MINUTE..30 * MINUTE;
-    assert!(about_25_minutes.contains(&since_addition));
 
     // The removal of n4 follows, which leaves nothing to do.
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
+}
+
+#[tokio::test]
+async fn service_is_told_the_time_since_the_last_addition() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // n7 is new in the list, and is added at once.
+    scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
+    scene.run_for(25 * MINUTE).await;
+
+    let since_addition = scene.site.state().since_last_addition.unwrap();
+    let about_25_minutes = 20 * MINUTE..30 * MINUTE;
+    assert!(about_25_minutes.contains(&since_addition));
 }
 
 #[tokio::test]
@@ -668,11 +688,11 @@ async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
+async fn next_controller_resumes_an_operation_that_an_exit_has_interrupted() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.list_as_member("n7");
 
-    // The first loop exits as soon as it has begun to add n7.
+    // The first controller exits as soon as it has begun to add n7.
     let cluster = scene.cluster.clone();
     let has_begun = async move {
         while cluster.history().await.unwrap().last().is_none() && cluster.progress().await.unwrap().is_none()
@@ -683,13 +703,14 @@ async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     tokio::spawn(scene.controller.run_until(has_begun)).await.unwrap();
     assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
 
-    // The next loop has a new handle, as after a restart of the service.
+    // The next controller has a new handle, as after a restart of the service.
     let builder =
         ClusterBuilder::simulated(&scene.world).store(scene.store.connect()).hooks(scene.site.clone());
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
     let began = scene.world.now();
     scene.controller.run_until(tokio::time::sleep(HOUR)).await;
-    // The simulated clock has followed tokio's hour, to within one round.
+
+    // It has run for the whole hour of simulated time too, to within one round.
     assert!(scene.world.now() >= began + (HOUR - limits().interval));
     assert_eq!(scene.cluster.status().await.unwrap().members, 5, "n7 has joined");
 }
@@ -715,6 +736,21 @@ impl FactSource for Scans {
     }
 }
 
+impl Scene {
+    async fn restart_counting_scans_and_host_calls(
+        &mut self,
+    ) -> (Arc<Scans>, Arc<Faulty<dyn NodeLifecycle>>) {
+        let facts = Arc::new(Scans { inner: self.world.ports().facts, count: Mutex::new(0) });
+        // Without any fault, this wrapper only counts the calls.
+        let lifecycle = Arc::new(Faulty::new(&self.world, self.world.ports().lifecycle));
+        let counters = (facts.clone(), lifecycle.clone());
+
+        let wrap = move |ports| Ports { facts: facts.clone(), lifecycle: lifecycle.clone(), ..ports };
+        self.restart_with_ports(wrap).await;
+        counters
+    }
+}
+
 /// A scan is the costly query that lists all ranges.
 #[tokio::test]
 async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
@@ -724,20 +760,9 @@ async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
     scene.unlist("n4");
     scene.run_for(HOUR).await;
 
-    // From here on, both ports count their calls. Neither has a fault.
-    let scans = Arc::new(Scans { inner: scene.world.ports().facts, count: Mutex::new(0) });
-    let facts = scans.clone();
-    let lifecycle = Arc::new(Faulty::new(&scene.world, scene.world.ports().lifecycle));
-    let hosts = lifecycle.clone();
-    scene
-        .restart_with_ports(move |ports| Ports {
-            facts: facts.clone(),
-            lifecycle: lifecycle.clone(),
-            ..ports
-        })
-        .await;
+    let (scans, host_calls) = scene.restart_counting_scans_and_host_calls().await;
 
     assert_eq!(scene.run_for(2 * HOUR - 10 * MINUTE).await, Decision::Nothing);
     assert_eq!(*scans.count.lock().unwrap(), 2, "one scan at the start, and one after an hour");
-    assert_eq!(hosts.count(Call::Inspect), 0);
+    assert_eq!(host_calls.count(Call::Inspect), 0);
 }

@@ -58,9 +58,13 @@ async fn old_node_of_a_machine_that_returns_empty_is_removed_without_a_fence() {
     assert!(matches!(scene.run_for(UNTIL_LOST - 2 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "");
+}
 
-    // Controllers, also of older builds (60d1aeaa), take a repair by `controller:…` as proof of a fence. So
-    // the history must show this removal under another name.
+#[tokio::test]
+async fn removal_without_a_fence_is_not_recorded_under_the_name_that_proves_a_fence() {
+    let scene = scene_after_n3_returned_empty_and_its_old_node_was_removed().await;
+
+    // Controllers, also of older builds (60d1aeaa), take a repair by `controller:…` as proof of a fence.
     let history = scene.cluster.history().await.unwrap();
     assert!(!history.last().unwrap().by().unwrap().starts_with("controller:"));
 }

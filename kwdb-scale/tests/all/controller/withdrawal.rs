@@ -135,7 +135,7 @@ async fn node_that_joins_after_its_addition_was_undone_raises_an_alert() {
 }
 
 #[tokio::test]
-async fn operation_of_a_person_is_never_withdrawn() {
+async fn controller_does_not_undo_a_failed_addition_that_a_person_has_started() {
     let mut scene = Scene::with_failing_starts_on(&["n5"], AtStart::NodeFails).await;
 
     // The controller could add n6 instead, but the failed addition of n5 is a person's.
