@@ -45,7 +45,7 @@ async fn scale_out_gives_up_waiting_for_balance_if_copies_to_the_new_node_fail()
 }
 
 #[tokio::test]
-async fn wait_names_a_member_that_died_and_continues_when_it_is_back() {
+async fn wait_for_balance_stops_while_a_member_is_dead_and_can_be_resumed() {
     for (host, cause) in [("n2", "n2 (node 2) is down"), ("n4", "n4 (node 4) is down")] {
         let range_mib = 64;
         let (world, cluster, operation) = add_n4_until_it_waits_for_balance(range_mib).await;
@@ -60,6 +60,7 @@ async fn wait_names_a_member_that_died_and_continues_when_it_is_back() {
         world.advance(time_to_become_live);
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
 
+        // The cluster has 100 time-series ranges and its system ranges. Three quarters get a replica on n4.
         let replicas_on_n4 = world.cluster().replica_count(NodeId(4));
         assert!(replicas_on_n4 > 100, "the resumed wait must last until n4 has its share");
     }

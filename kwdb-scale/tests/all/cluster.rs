@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::core::assess::{Finding, Severity};
 use kwdb_scale::core::execute::{Act, End, Progress, StopReason};
-use kwdb_scale::core::ports::{Journals as _, PortErrorKind};
+use kwdb_scale::core::ports::{Journals as _, NodeLifecycle, PortErrorKind};
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, Operation, Plan, Why};
@@ -60,11 +60,9 @@ async fn events_begin_with_a_snapshot_of_the_operation() {
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     let mut events = operation.events();
     let Some(Event::Snapshot(first)) = events.next().await else { panic!("the snapshot comes first") };
-    assert_eq!(
-        (first.goal.as_str(), first.step, first.end),
-        ("scale-out by n6", 0, None),
-        "no step has begun"
-    );
+    assert_eq!(first.goal, "scale-out by n6");
+    assert_eq!(first.step, 0, "no step has begun");
+    assert_eq!(first.end, None);
 }
 
 #[tokio::test]
@@ -105,8 +103,16 @@ async fn history_shows_who_started_each_operation() {
     let history = cluster.history().await.unwrap();
     let [scale_in, scale_out] = history.operations().collect::<Vec<_>>().try_into().unwrap();
     assert_eq!(scale_in.by(), Some("张伟 / night shift"));
-    assert!(scale_in.id().is_ascii(), "the id is ASCII although the name is not");
     assert!(scale_out.by().is_some_and(|by| by.contains('@')), "{:?}", scale_out.by());
+}
+
+#[tokio::test]
+async fn operation_id_is_ascii_even_if_the_name_of_the_operator_is_not() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
+    let named_plan = plan(&cluster, Change::remove(["n5"])).await.by("张伟 / night shift");
+    cluster.start(named_plan).await.unwrap().wait().await.unwrap();
+
+    assert!(cluster.history().await.unwrap().last().unwrap().id().is_ascii());
 }
 
 #[tokio::test]
@@ -132,17 +138,23 @@ async fn history_has_the_times_of_an_operation_and_of_its_steps() {
 }
 
 #[tokio::test]
-async fn stopped_operation_is_listed_as_paused() {
+async fn stopping_an_operation_cancels_it_with_the_advice_to_resume() {
     let cluster = Cluster::simulated(&five_members_and_empty_n6());
 
     let stopped = start_removing_n5(&cluster).await.stop().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::Cancelled));
     assert!(stopped.cures().contains(&Cure::Resume(stopped.id().to_owned())));
-    assert_eq!(format!("{stopped:?}"), stopped.to_string(), "`main` prints errors with `Debug`");
+}
+
+#[tokio::test]
+async fn stopped_operation_is_listed_as_paused_in_the_middle_of_a_step() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
+    let stopped = start_removing_n5(&cluster).await.stop().await.unwrap_err();
 
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     assert_eq!(paused.why(), Why::Paused);
     assert_eq!(paused.past().id(), stopped.id());
+
     let past = paused.past();
     assert_eq!(past.ended(), Some(past.last_record()), "the stop is the last record");
     let stopped_step = past.steps().last().unwrap();
@@ -150,13 +162,12 @@ async fn stopped_operation_is_listed_as_paused() {
 }
 
 #[tokio::test]
-async fn resuming_finishes_the_same_operation_and_is_recorded_in_its_history() {
+async fn resuming_finishes_the_same_operation_in_a_new_run() {
     let world = five_members_and_empty_n6();
     let cluster = Cluster::simulated(&world);
     start_removing_n5(&cluster).await.stop().await.unwrap_err();
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     let before = paused.past().clone();
-    assert!(before.resumed().is_empty());
 
     let ten_hours = Duration::from_secs(10 * 3600);
     world.advance(ten_hours);
@@ -168,6 +179,19 @@ async fn resuming_finishes_the_same_operation_and_is_recorded_in_its_history() {
     // `began` is the start of the operation, and `since` that of this run.
     assert!(snapshot.since > snapshot.began);
     assert_eq!(snapshot.began, before.began());
+}
+
+#[tokio::test]
+async fn history_shows_when_and_by_whom_an_operation_was_resumed() {
+    let world = five_members_and_empty_n6();
+    let cluster = Cluster::simulated(&world);
+    start_removing_n5(&cluster).await.stop().await.unwrap_err();
+    let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
+    let before = paused.past().clone();
+    assert!(before.resumed().is_empty());
+
+    world.advance(Duration::from_secs(10 * 3600));
+    paused.resume().await.unwrap().wait().await.unwrap();
 
     let history = cluster.history().await.unwrap();
     let after = history.operations().next().unwrap();
@@ -272,7 +296,7 @@ async fn undo_keeps_a_node_that_joined_and_then_died_as_a_member() {
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     wait_until_n6_listens(&world, &operation).await;
     operation.stop().await.unwrap_err();
-    assert!(operation.ledger().joined.is_empty(), "the join is not proven yet");
+    assert!(operation.ledger().joined.is_empty(), "the operation has not seen the join yet");
 
     // The node joins unobserved, and then dies.
     world.advance(Duration::from_secs(60));
@@ -282,7 +306,7 @@ async fn undo_keeps_a_node_that_joined_and_then_died_as_a_member() {
 
     let undone = operation.undo().await.unwrap().to_string();
     assert!(undone.contains("node 6 on host n6 has joined and stays a member"), "{undone}");
-    assert!(!undone.contains("empty"), "its store is needed: {undone}");
+    assert!(!undone.contains("empty"), "it must not advise emptying a member's store: {undone}");
 }
 
 #[tokio::test]
@@ -342,6 +366,13 @@ fn debug_output_of_an_error_is_its_message() {
     assert_eq!(format!("{error:?}"), error.to_string(), "`main` prints errors with `Debug`");
 }
 
+#[tokio::test]
+async fn debug_output_of_a_stopped_operation_is_its_message() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
+    let stopped = start_removing_n5(&cluster).await.stop().await.unwrap_err();
+    assert_eq!(format!("{stopped:?}"), stopped.to_string(), "`main` prints errors with `Debug`");
+}
+
 #[test]
 fn error_for_a_missing_cluster_file_keeps_its_io_error() {
     let error = kwdb_scale::ClusterSpec::read("no/such/cluster.toml").unwrap_err();
@@ -361,16 +392,27 @@ async fn second_operation_is_refused_as_busy() {
 }
 
 #[tokio::test]
-async fn refusal_has_cures_and_writes_no_journal() {
-    let world = World::started(3);
-    let cluster = Cluster::simulated(&world);
+async fn refusal_for_too_few_members_has_findings_and_a_task_for_a_person() {
+    let cluster = Cluster::simulated(&World::started(3));
 
-    // Fewer than three members would remain.
     let refused = cluster.plan(Change::remove(["n3"])).await.unwrap_err();
-    assert_eq!(format!("{refused:?}"), refused.to_string(), "`main` prints errors with `Debug`");
+
     assert!(refused.to_json()["findings"].as_array().is_some_and(|findings| !findings.is_empty()));
     assert!(refused.cures().iter().any(|cure| matches!(cure, Cure::Person(_))), "{refused}");
+}
+
+#[tokio::test]
+async fn refusal_writes_no_journal() {
+    let cluster = Cluster::simulated(&World::started(3));
+    cluster.plan(Change::remove(["n3"])).await.expect_err("three members must remain");
     assert_eq!(cluster.history().await.unwrap().operations().count(), 0);
+}
+
+#[tokio::test]
+async fn debug_output_of_a_refusal_is_its_message() {
+    let cluster = Cluster::simulated(&World::started(3));
+    let refused = cluster.plan(Change::remove(["n3"])).await.expect_err("three members must remain");
+    assert_eq!(format!("{refused:?}"), refused.to_string(), "`main` prints errors with `Debug`");
 }
 
 #[tokio::test]
@@ -444,12 +486,11 @@ async fn handles_with_different_options_share_custom_journals() {
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     operation.wait().await.unwrap();
 
+    // The second handle differs in one option: it turns the warnings of two checks into refusals.
     let strict = builder().refuse(&["disk-unknown", "disk-projected"]).build().await.unwrap();
     assert_eq!(strict.history().await.unwrap().operations().count(), 1, "the journals are shared");
 }
 
-/// If a member dies while ranges drop replicas, the leaving node is recommissioned. Some ranges remain
-/// under-replicated, which must not prevent replacing the dead node.
 #[tokio::test]
 #[ignore = "slow"]
 async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
@@ -458,19 +499,22 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     let cluster = Cluster::simulated(&world);
     let operation = start_removing_n5(&cluster).await;
 
+    // n2 dies, which stops the scale-in.
     world.cluster().kill_node(&SimHost::numbered(2).address);
     let stopped = operation.wait().await.unwrap_err();
     // `GateClosed` means that the cluster does not meet the conditions for continuing.
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed), "{stopped}");
     assert!(stopped.to_string().contains("restart it with its existing store; then resume"), "{stopped}");
 
-    // The undo clears the way for the repair, and after that the scale-in works.
+    // Some ranges stay under-replicated after the undo, which must not prevent the replacement.
     let [scale_in] = cluster.unfinished().await.unwrap().try_into().unwrap();
     scale_in.undo().await.unwrap().wait().await.unwrap();
 
-    for change in [Change::replace(["n2"], ["n6"]).gone(), Change::remove(["n5"])] {
-        cluster.start(plan(&cluster, change).await).await.unwrap().wait().await.unwrap();
-    }
+    let replacement = plan(&cluster, Change::replace(["n2"], ["n6"]).gone()).await;
+    cluster.start(replacement).await.unwrap().wait().await.unwrap();
+
+    let second_scale_in = plan(&cluster, Change::remove(["n5"])).await;
+    cluster.start(second_scale_in).await.unwrap().wait().await.unwrap();
 }
 
 #[tokio::test]
@@ -611,38 +655,50 @@ async fn plan_reports_a_delay_for_replacing_a_dead_node_but_not_for_removing_it(
     assert!(reports_delay(&replacement), "{replacement}");
 }
 
-#[tokio::test]
-async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
-    const MEMBERS: u32 = 5;
-
-    // An import refuses every change for the next two minutes.
-    let world = five_members_and_empty_n6();
+/// Returns the time at which the import ends.
+fn block_changes_by_an_import_for(world: &World, duration: SignedDuration) -> Timestamp {
     let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
-    let import_ends = world.now() + SignedDuration::from_mins(2);
+    let import_ends = world.now() + duration;
     world.at(import_ends, move |cluster| cluster.set_job_status(job, "succeeded"));
+    import_ends
+}
 
+async fn cluster_that_counts_host_calls(world: &World) -> (Cluster, Arc<Faulty<dyn NodeLifecycle>>) {
     // Without any fault, this wrapper only counts the calls.
-    let hosts = Arc::new(Faulty::new(&world, world.ports().lifecycle));
+    let hosts = Arc::new(Faulty::new(world, world.ports().lifecycle));
     let counted = Arc::clone(&hosts);
-    let builder = ClusterBuilder::simulated(&world).ports(move |mut ports| {
+    let builder = ClusterBuilder::simulated(world).ports(move |mut ports| {
         ports.lifecycle = counted.clone();
         ports
     });
-    let cluster = builder.build().await.unwrap();
+    (builder.build().await.unwrap(), hosts)
+}
 
-    // A plan that gives up inspects each member twice.
-    let impatient = cluster.plan_within(Change::remove(["n5"]), Duration::from_secs(60)).await;
-    assert!(
-        matches!(&impatient, Err(Error::Refused(r)) if r.reasons().all(|f| f.check == "jobs")),
-        "{impatient:?}"
-    );
-    assert_eq!(hosts.count(Call::Inspect), 2 * MEMBERS);
+#[tokio::test]
+async fn planning_that_gives_up_inspects_hosts_only_before_and_after_its_wait() {
+    let world = five_members_and_empty_n6();
+    block_changes_by_an_import_for(&world, SignedDuration::from_mins(2));
+    let (cluster, host_calls) = cluster_that_counts_host_calls(&world).await;
 
-    // So does a plan that outlasts the import.
-    assert!(!plan(&cluster, Change::remove(["n5"])).await.is_empty());
+    let planned = cluster.plan_within(Change::remove(["n5"]), Duration::from_secs(60)).await;
+
+    let Err(Error::Refused(refusal)) = &planned else { panic!("{planned:?}") };
+    assert!(refusal.reasons().all(|finding| finding.check == "jobs"), "{refusal}");
+    assert_eq!(host_calls.count(Call::Inspect), 2 * 5, "twice for each of the five members");
+}
+
+#[tokio::test]
+async fn planning_that_outlasts_an_import_inspects_hosts_only_before_and_after_its_wait() {
+    let world = five_members_and_empty_n6();
+    let import_ends = block_changes_by_an_import_for(&world, SignedDuration::from_mins(2));
+    let (cluster, host_calls) = cluster_that_counts_host_calls(&world).await;
+
+    let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+
+    assert!(!plan.is_empty());
     let within_one_poll = import_ends..=import_ends + cluster.policy().poll;
     assert!(within_one_poll.contains(&world.now()), "{}", world.now());
-    assert_eq!(hosts.count(Call::Inspect), 4 * MEMBERS, "both plans together");
+    assert_eq!(host_calls.count(Call::Inspect), 2 * 5, "twice for each of the five members");
 }
 
 fn freeze_n2_until_it_counts_as_down(world: &World) {

@@ -56,6 +56,7 @@ async fn observe_within_waits_until_a_change_is_accepted() {
     assert!(!cluster.plan_for(&observation, &request).await.unwrap().is_empty());
 }
 
+/// `Cluster::described` compares the configuration with the cluster.
 #[tokio::test]
 async fn described_reports_a_leaving_node_whose_host_is_not_configured() {
     let cluster = Cluster::simulated(&four_members());

@@ -232,8 +232,8 @@ async fn lines_of_failing_scale_in(members: u16, cause: fn(&World)) -> Vec<Strin
     lines
 }
 
-/// For each way in which n2 can fail during a scale-in from four members, at least two of the operation's
-/// messages name the cause, as far as the cluster alone shows it.
+/// n2 is killed, cut off, frozen and so on. The lines are the scale-in's progress messages and its final
+/// error. The error alone would come too late, so at least two lines must name the cause.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn scale_in_names_the_cause_when_a_member_fails() {
@@ -242,11 +242,8 @@ async fn scale_in_names_the_cause_when_a_member_fails() {
         let lines = lines_of_failing_scale_in(members, cause).await;
         let names_cause =
             |line: &&String| line.contains("n2 (node 2)") && line.contains(words_from_cluster_alone);
-        assert!(
-            lines.iter().filter(names_cause).count() >= 2,
-            "{words_from_cluster_alone}: {:?}",
-            lines.last()
-        );
+        let mentions = lines.iter().filter(names_cause).count();
+        assert!(mentions >= 2, "{words_from_cluster_alone}: {:?}", lines.last());
     }
 }
 
@@ -302,20 +299,21 @@ async fn observe_over_open_connection(world: &World, gateway: Address) -> Observ
 }
 
 #[tokio::test(start_paused = true)]
-async fn split_is_named_from_either_side() {
+async fn network_split_is_diagnosed_from_either_side_until_it_heals() {
     let world = settled_members(5);
     let cluster = Cluster::simulated(&world);
     split_off_n1_and_n2(&world);
     world.advance(Duration::from_secs(6));
 
-    // From the smaller side, seconds after the split and a minute later.
-    for _ in 0..2 {
+    // n1 sees only two live members of five, so it reports the missing majority and does not blame node 3.
+    for when in ["seconds after the split", "a minute later"] {
         let observation = observe_over_open_connection(&world, address(1)).await;
-        assert_eq!(diagnose(&observation, NodeId(3), NO_CLUE_FROM_HOST), Some(Diagnosis::NoMajority));
+        let diagnosis = diagnose(&observation, NodeId(3), NO_CLUE_FROM_HOST);
+        assert_eq!(diagnosis, Some(Diagnosis::NoMajority), "{when}");
         world.advance(MINUTE);
     }
 
-    // From the larger side.
+    // The status comes from the larger side.
     assert_eq!(diagnoses(&cluster).await, [(NodeId(1), Diagnosis::CutOff), (NodeId(2), Diagnosis::CutOff)]);
 
     world.heal();
@@ -328,12 +326,12 @@ async fn split_is_named_from_either_side() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn operation_blames_no_healthy_member_for_a_split() {
-    // Only a scale-in from five members makes ranges drop replicas, and so runs under the guard.
+    // Both sizes are tried, because only a scale-in from five members also makes ranges drop replicas.
     for members in [5, 6] {
         let lines = lines_of_failing_scale_in(members, split_off_n1_and_n2).await;
         for line in &lines {
             assert!((3..=6).all(|node| !line.contains(&format!("(node {node}) is down"))), "{line}");
-            assert!(!line.contains("add a host"), "{line}");
+            assert!(!line.contains("add a host"), "a split needs no new machine: {line}");
         }
 
         let names_both = |line: &String| line.contains("n1 (node 1), n2 (node 2)") && line.contains("split");
@@ -381,11 +379,12 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
 
 #[tokio::test(start_paused = true)]
 async fn old_node_keeps_serving_if_the_new_one_begins_to_restart_after_the_mark() {
-    for drains in [false, true] {
+    for has_drain_step in [false, true] {
         let world = settled_members(3);
         world.add_host(SimHost::numbered(5));
         let cluster = Cluster::simulated(&world);
-        let change = Change::replace(["n2"], ["n5"]).drain(drains).pace(kwdb_scale::Pace::Server);
+        // At the server's own pace, the replicas move slowly enough for the restarts to be noticed.
+        let change = Change::replace(["n2"], ["n5"]).drain(has_drain_step).pace(kwdb_scale::Pace::Server);
         let plan = cluster.plan(change).await.unwrap();
         // n5 joins as node 4, and begins to restart once n2 is marked as decommissioning.
         keep_restarting_n5_while(&world, |model| {
@@ -400,7 +399,7 @@ async fn old_node_keeps_serving_if_the_new_one_begins_to_restart_after_the_mark(
 }
 
 #[tokio::test(start_paused = true)]
-async fn tables_without_a_quorum_are_named_first() {
+async fn status_and_refusal_name_the_table_that_has_lost_its_quorum() {
     // The cluster has the table `app.rows`. Those of its ranges that have replicas on both n4 and n5 lose
     // their quorum.
     let world = settled_members(5);
@@ -414,6 +413,7 @@ async fn tables_without_a_quorum_are_named_first() {
 
     let review = cluster.review(Change::remove(["n4", "n5"]).gone()).await.unwrap();
     let finding = review.findings().iter().find(|finding| finding.check == "ranges-available").unwrap();
+    // The evidence has one line for the tables, and then lists their ranges before the system ranges.
     let mut tables_and_first_range = finding.evidence.iter().take(2);
     assert!(tables_and_first_range.all(|line| line.contains("app.rows")), "{finding}");
 }

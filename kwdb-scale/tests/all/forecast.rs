@@ -11,25 +11,33 @@ async fn plan_and_forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast
     (review.plan.unwrap(), review.forecast.unwrap())
 }
 
-/// The first removal is estimated from the servers' settings, and the second from the first's journal.
 #[tokio::test]
-async fn forecast_uses_the_duration_of_an_earlier_removal() {
+async fn first_removal_is_forecast_from_the_settings_to_within_a_factor_of_two() {
     let world = World::started(7);
-    let settle = || world.advance(Duration::from_secs(3600));
-    settle();
+    world.advance(Duration::from_secs(3600));
     let cluster = Cluster::simulated(&world);
 
-    let (plan, first) = plan_and_forecast(&cluster, Change::remove(["n7"])).await;
-    assert!(first.basis.starts_with("the servers' settings"), "{first}");
+    let (plan, forecast) = plan_and_forecast(&cluster, Change::remove(["n7"])).await;
+    assert!(forecast.basis.starts_with("the servers' settings"), "{forecast}");
 
     let began = world.now();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     let took = world.now().duration_since(began).as_secs_f64();
-    let ratio = first.duration.known().unwrap().as_secs_f64() / took;
+    let ratio = forecast.duration.known().unwrap().as_secs_f64() / took;
     let within_a_factor_of_two = 0.5..=2.0;
-    assert!(within_a_factor_of_two.contains(&ratio), "{took} s taken: {first}");
+    assert!(within_a_factor_of_two.contains(&ratio), "{took} s taken: {forecast}");
+}
 
+#[tokio::test]
+async fn second_removal_is_forecast_from_the_first() {
+    let world = World::started(7);
+    let settle = || world.advance(Duration::from_secs(3600));
     settle();
+    let cluster = Cluster::simulated(&world);
+    let first = cluster.plan(Change::remove(["n7"])).await.unwrap();
+    cluster.start(first).await.unwrap().wait().await.unwrap();
+    settle();
+
     let (_, second) = plan_and_forecast(&cluster, Change::remove(["n6"])).await;
 
     // The basis names the earlier removal by its date.
@@ -76,7 +84,7 @@ async fn empty_plan_is_forecast_to_move_nothing() {
 }
 
 #[tokio::test]
-async fn repair_is_estimated_at_the_pace_at_which_it_runs() {
+async fn removal_of_a_dead_node_is_forecast_at_full_pace_by_default() {
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "small", 400)).unwrap();
     world.advance(Duration::from_secs(900));
@@ -90,8 +98,7 @@ async fn repair_is_estimated_at_the_pace_at_which_it_runs() {
         *review.forecast.unwrap().duration.known().unwrap()
     };
 
-    // A repair treats the default, `Tail`, as `Full`. Only `Server`, which leaves the ranges to KWDB's
-    // scanner, is slower.
+    // `Tail` is the default. `Server` is slower, because it waits for KWDB to find the ranges itself.
     assert_eq!(estimate(Pace::Tail).await, estimate(Pace::Full).await);
     assert!(estimate(Pace::Tail).await < estimate(Pace::Server).await);
 }

@@ -50,7 +50,7 @@ impl Excuses {
 }
 
 /// The random tests fail if a node is left marked as decommissioning, or if a hook is missed. An *excuse*
-/// allows that for one node, because the user was told of it.
+/// allows that for a node that was named to the user, until an operation acts on that node again.
 #[test]
 fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
     let mut excuses = Excuses::default();
