@@ -1,9 +1,15 @@
 //! How the controller counts the time for which a node is down.
 
-use jiff::Timestamp;
-use kwdb_scale::core::ports::Clock;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use super::*;
+use jiff::Timestamp;
+use kwdb_scale::async_trait;
+use kwdb_scale::controller::{Alert, Decision, Wait};
+use kwdb_scale::core::ports::{Clock, Ports};
+use kwdb_scale::sim::{Link, World};
+
+use super::{HOUR, MINUTE, Part, Scene, UNTIL_LOST, UNTIL_REMOVED};
 
 /// The controller removes a node once its host has been off the list of desired members for `UNTIL_REMOVED`.
 #[tokio::test]

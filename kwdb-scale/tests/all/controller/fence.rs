@@ -1,10 +1,17 @@
 //! When the controller fences a machine: it switches the machine off, so that its lost node cannot return.
 
-use kwdb_scale::controller::Objection;
-use kwdb_scale::core::fact::Fact;
-use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode, StartOutcome, StopNode};
+use std::sync::Arc;
 
-use super::*;
+use kwdb_scale::controller::{Alert, Decision, Objection};
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::ports::{
+    HostFacts, NodeLifecycle, PortError, Ports, ProcessState, StartNode, StartOutcome, StopNode,
+};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Config, Link, SimHost, World};
+use kwdb_scale::{ClusterBuilder, ErrorReason, HostName, NodeId, async_trait};
+
+use super::{HOUR, MINUTE, Scene, UNTIL_LOST, controller_of};
 use crate::short_replicas::{RowCounter, create_time_series_table, ignore_progress};
 use crate::switches::Switches as _;
 

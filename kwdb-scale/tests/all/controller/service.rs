@@ -1,6 +1,11 @@
 //! What a service can do to a running controller.
 
-use super::*;
+use kwdb_scale::controller::Alert;
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Config, World};
+use kwdb_scale::{Cluster, ErrorReason, Why};
+
+use super::{MINUTE, Part, Scene, UNTIL_LOST};
 
 #[tokio::test]
 async fn controller_survives_panics_of_the_service() {

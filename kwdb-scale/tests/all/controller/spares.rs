@@ -1,6 +1,12 @@
 //! Which host takes the place of a lost one.
 
-use super::*;
+use std::time::Duration;
+
+use kwdb_scale::Change;
+use kwdb_scale::controller::{Alert, Decision, Wait};
+use kwdb_scale::sim::MemStore;
+
+use super::{HOUR, MINUTE, Scene, State, UNTIL_LOST};
 
 /// KWDB forgets the zone of a node that has been dead for two hours. A controller that first looks after that
 /// prefers the zone with the fewest members, which gives the same spare here.

@@ -1,8 +1,17 @@
 //! Hosts that pass the checks, and whose node does not start.
 
-use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode, StartOutcome, StopNode};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::*;
+use kwdb_scale::controller::{Alert, Decision};
+use kwdb_scale::core::ports::{
+    HostFacts, NodeLifecycle, PortError, Ports, ProcessState, StartNode, StartOutcome, StopNode,
+};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Link, SimHost, World};
+use kwdb_scale::{Change, HostName, async_trait};
+
+use super::{HOUR, MINUTE, Scene, UNTIL_LOST};
 
 /// Enough time for the controller to give up a failing host, and to try others.
 const TIME_TO_TRY_HOSTS: Duration = Duration::from_secs(90 * 60);
