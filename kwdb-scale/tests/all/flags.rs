@@ -198,5 +198,5 @@ async fn use_raft_store_is_refused_on_a_release_without_that_flag() {
     let error = plan_with_the_flag_on("V3.0.0").await.unwrap_err();
     assert!(error.to_string().contains("--use-raft-store, which V3.0.0 does not have"), "{error}");
 
-    plan_with_the_flag_on("V3.0.1").await.expect("V3.0.1 has the flag");
+    let _plan = plan_with_the_flag_on("V3.0.1").await.expect("V3.0.1 has the flag");
 }
