@@ -205,7 +205,7 @@ async fn failed_hook_stops_the_operation_with_its_error() {
 }
 
 #[tokio::test]
-async fn failed_hook_holds_the_operation_up_until_a_resume_runs_it_successfully() {
+async fn resume_without_hooks_leaves_the_failed_hook_for_a_later_resume() {
     for (hook, fault) in [
         (Hook::Joined, Fault::Panics),
         (Hook::Leaving, Fault::Fails),
@@ -214,12 +214,12 @@ async fn failed_hook_holds_the_operation_up_until_a_resume_runs_it_successfully(
     ] {
         let world = four_members_and_two_empty_hosts();
         let (cluster, recorder, _) = replace_n4_until_hook_fails(&world, hook, fault).await;
-
-        // Resuming through a `Cluster` that has no hooks does not skip the failed one.
         let progressed = cluster.status().await.unwrap().last_progress.unwrap();
         world.advance(Duration::from_secs(60));
+
         let without_hooks = Cluster::simulated(&world);
         let stopped = without_hooks.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
+
         assert!(stopped.to_string().contains("no longer configured"), "{stopped}");
         assert_eq!(
             cluster.status().await.unwrap().last_progress,
@@ -230,7 +230,7 @@ async fn failed_hook_holds_the_operation_up_until_a_resume_runs_it_successfully(
         // Only the hook `removed` comes after the stop of n4.
         assert_eq!(is_listening(&world, "n4"), hook != Hook::Removed);
 
-        // Once the hook works, the operation finishes.
+        // A resume that has working hooks runs the failed one, and finishes.
         recorder.clear_faults();
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
         assert_eq!(recorder.successful_calls(), CALLS_OF_A_REPLACEMENT);
@@ -263,18 +263,32 @@ async fn plan_checker_rejects_a_stop_that_comes_before_its_hook() {
     assert!(check(&plan, no_observation).iter().any(|violation| violation.rule == "hooks-as-asked"));
 }
 
-#[tokio::test]
-async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
-    let world = four_members_and_two_empty_hosts();
+/// Starts to remove n4, and recommissions it while its `leaving` hook blocks.
+async fn recommission_n4_by_hand_during_its_leaving_hook(world: &World) -> (Operation, Arc<Recorder>) {
     let (cluster, recorder) =
-        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
+        cluster_with_hooks(Recorder::with_faults(world, &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     recorder.blocked.notified().await;
 
-    // A person clears the mark while the hook blocks.
-    crate::take_over::recommission_by_hand(&world, NodeId(4)).await;
+    crate::take_over::recommission_by_hand(world, NodeId(4)).await;
     recorder.release.notify_one();
+    (operation, recorder)
+}
+
+#[tokio::test]
+async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
+    let world = four_members_and_two_empty_hosts();
+    let (operation, _) = recommission_n4_by_hand_during_its_leaving_hook(&world).await;
+
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Recommissioned));
+    assert!(is_listening(&world, "n4"));
+}
+
+#[tokio::test]
+async fn undo_runs_the_joined_hook_for_a_node_that_a_person_has_recommissioned() {
+    let world = four_members_and_two_empty_hosts();
+    let (operation, recorder) = recommission_n4_by_hand_during_its_leaving_hook(&world).await;
+    operation.wait().await.unwrap_err();
 
     // The undo runs `joined`, to reverse the work of `leaving`.
     operation.undo().await.unwrap();
@@ -378,29 +392,39 @@ async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
     assert_eq!(recorder.successful_calls(), "leaving n5 (empty), removed n5 (down)");
 }
 
-#[tokio::test]
-async fn neither_a_blocked_nor_a_failed_hook_keeps_a_dead_node_from_being_replaced() {
-    let world = four_members_and_two_empty_hosts();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(
-        &world,
-        &[(Hook::Joined, Fault::Blocks), (Hook::Leaving, Fault::Fails)],
-    ))
-    .await;
+async fn replace_dead_n4_until_a_hook_blocks(world: &World, cluster: &Cluster) -> Operation {
     assert!(world.kill("n4"));
     let until_seen_down = Duration::from_secs(30);
     world.advance(until_seen_down);
 
-    // By the time that the blocked `joined` hook holds the repair up, n4 is empty already.
-    let operation = start(&cluster, replace_n4_with_n5().gone()).await;
+    let operation = start(cluster, replace_n4_with_n5().gone()).await;
     until(&operation, |now| now.waiting_for.as_ref().is_some_and(|what| what.contains("hook"))).await;
-    assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
+    operation
+}
 
-    // The process crashes during that hook. The resume runs it again, and this time it returns.
+#[tokio::test]
+async fn repair_empties_the_dead_node_before_it_waits_for_a_blocked_hook() {
+    let world = four_members_and_two_empty_hosts();
+    let (cluster, _) =
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Joined, Fault::Blocks)])).await;
+
+    let _repair = replace_dead_n4_until_a_hook_blocks(&world, &cluster).await;
+
+    assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
+}
+
+#[tokio::test]
+async fn resumed_repair_finishes_despite_a_failed_hook() {
+    let world = four_members_and_two_empty_hosts();
+    let faults = [(Hook::Joined, Fault::Blocks), (Hook::Leaving, Fault::Fails)];
+    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &faults)).await;
+    let _repair = replace_dead_n4_until_a_hook_blocks(&world, &cluster).await;
     cluster.simulate_crash().await;
+
+    // The resume runs `joined` again, and this time it returns.
     recorder.release.notify_one();
     let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
 
-    // The `leaving` hook has failed, but the repair only reports that, and goes on to `removed`.
     assert!(proof.to_string().contains("the leaving hook for n4 (node 4) failed"), "{proof}");
     assert_eq!(recorder.successful_calls(), "joined n5, removed n4 (down)");
 }
@@ -429,7 +453,7 @@ async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
 /// covers both.
 #[tokio::test]
 #[ignore = "slow"]
-async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
+async fn hooks_keep_their_order_after_a_crash_at_any_journal_record() {
     let original = four_members_and_two_empty_hosts();
     let change =
         replace_n4_with_n5().options(Options { await_balance: false, drain: true, ..Options::default() });
@@ -460,7 +484,8 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
         assert_eq!(calls.join(", "), CALLS_OF_A_REPLACEMENT, "record {record}");
     }
 
-    assert_eq!(repeated_hooks, hooks_without_crash, "each hook runs again only if its end was not recorded");
+    // Each hook is repeated by exactly one of all these crashes: the one just before its end is recorded.
+    assert_eq!(repeated_hooks, hooks_without_crash);
 }
 
 #[tokio::test]
@@ -484,7 +509,7 @@ async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() 
 }
 
 #[tokio::test]
-async fn recommission_runs_the_joined_hook() {
+async fn recommission_fails_until_its_joined_hook_succeeds() {
     let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) =
         cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Joined, Fault::Fails)])).await;

@@ -1,5 +1,6 @@
 //! Warnings, errors and the status, as a service sees them.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -44,11 +45,9 @@ fn kinds(warnings: &[Warning]) -> Vec<WarningKind> {
     warnings.iter().map(|warning| warning.kind).collect()
 }
 
-/// A failed hook does not stop a repair. It causes one warning, which is logged once, and is still in the
-/// result and the status after a shutdown and a resume.
+/// A failed hook does not stop a repair, but causes a warning.
 #[tokio::test]
-async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
-    let (log, _guard) = Log::capture(tracing::Level::WARN);
+async fn warning_of_a_failed_hook_survives_a_shutdown() {
     let world = World::started(4);
     world.kill("n4");
     let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4"]).gone()).await;
@@ -63,6 +62,19 @@ async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
     let status = json!(cluster.status().await.unwrap());
     assert_eq!(status["last"]["result"], "done");
     assert_eq!(status["last"]["warnings"], json!(warnings));
+}
+
+#[tokio::test]
+async fn warning_of_a_failed_hook_is_not_logged_again_by_a_resume() {
+    let (log, _guard) = Log::capture(tracing::Level::WARN);
+    let world = World::started(4);
+    world.kill("n4");
+    let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4"]).gone()).await;
+    until(&operation, |now| !now.warnings.is_empty()).await;
+
+    operation.shutdown().await.unwrap_err();
+    cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+    cluster.status().await.unwrap();
 
     let text = log.text();
     assert_eq!(text.lines().count(), 1, "{text}");
@@ -70,7 +82,7 @@ async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
 }
 
 #[tokio::test]
-async fn stop_has_its_warnings_until_a_resume_settles_them() {
+async fn successful_resume_clears_the_warnings_of_a_stopped_operation() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let world = World::started(4);
     let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4"])).await;
@@ -87,13 +99,15 @@ async fn stop_has_its_warnings_until_a_resume_settles_them() {
     assert_eq!(proof.warnings(), []);
 }
 
+/// If a member fails while five shrink to four, the operation's guard recommissions the leaving node.
 #[tokio::test]
 #[ignore = "slow"]
 async fn recommission_by_the_guard_is_a_warning() {
     let world = World::started(5);
-    let (_, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n5"])).await;
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
 
-    // A member dies while n5 is being emptied, so the guard recommissions n5. The hook plays no part.
     let emptying_step = 2;
     until(&operation, |now| now.step == emptying_step).await;
     world.kill("n2");
@@ -153,38 +167,56 @@ async fn error_of_a_start_while_an_operation_runs_is_transient() {
     assert!(cluster.start(plan).await.unwrap_err().is_transient());
 }
 
-#[tokio::test]
-async fn recommission_undoes_the_operation_only_if_all_its_nodes_are_named() {
+async fn stopped_removal_of_n4_and_n5() -> (Cluster, Operation) {
     let world = World::started(5);
     let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4", "n5"])).await;
 
     // The failing hook stops the operation while both nodes are marked.
     operation.wait().await.unwrap_err();
+    (cluster, operation)
+}
 
-    // With only n4, the operation would be stranded: neither undone nor resumable.
+#[tokio::test]
+async fn recommission_of_only_one_leaving_node_would_strand_the_operation() {
+    let (cluster, operation) = stopped_removal_of_n4_and_n5().await;
+
+    // A stranded operation is neither undone nor resumable.
     let partial = Recommission::plan(&cluster, ["n4"]).await.unwrap();
     assert_eq!(partial.strands().unwrap().id(), operation.id());
+}
 
-    // With both, it is undone. Naming the unmarked n1 as well does no harm.
+#[tokio::test]
+async fn recommission_of_all_leaving_nodes_undoes_the_operation() {
+    let (cluster, _operation) = stopped_removal_of_n4_and_n5().await;
+
+    // It does no harm to name n1 too, which is not leaving.
     let result = Recommission::plan(&cluster, ["n1", "n4", "n5"]).await.unwrap().run().await.unwrap();
     assert_eq!(result.recommissioned, [NodeId(4), NodeId(5)]);
     assert_eq!(result.not_marked, [NodeId(1)]);
     assert_eq!(newest(&cluster).await.result(), "undone");
 }
 
-#[tokio::test]
-async fn unused_credentials_are_named() {
-    let dir = tempfile::tempdir().unwrap();
-
-    // The builder gets credentials for an insecure cluster. Its only node does not answer.
+async fn unreachable_insecure_cluster_with_credentials(dir: &Path) -> Cluster {
     let spec = ClusterSpec::insecure("north", [HostSpec::local("n1", "127.0.0.1:1")]);
-    let builder = Cluster::builder(spec).directory(dir.path()).credentials(Secure::ca_pem(""));
-    let cluster = builder.build().await.unwrap();
+    Cluster::builder(spec).directory(dir).credentials(Secure::ca_pem("")).build().await.unwrap()
+}
+
+#[tokio::test]
+async fn connection_error_says_why_the_credentials_are_unused() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = unreachable_insecure_cluster_with_credentials(dir.path()).await;
+
     let error = cluster.status().await.unwrap_err().to_string();
     let why_credentials_are_unused = "secure = false";
     assert!(error.contains(why_credentials_are_unused), "{error}");
+}
 
-    // A status names them too. It needs an observation, which is borrowed from a simulated cluster.
+#[tokio::test]
+async fn status_has_a_finding_for_unused_credentials() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = unreachable_insecure_cluster_with_credentials(dir.path()).await;
+
+    // A status needs an observation, which is borrowed from a simulated cluster.
     let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
     let findings = cluster.status_of(&observation).await.findings;
     assert!(findings.iter().any(|finding| finding.check == "configuration"), "{findings:?}");
@@ -260,7 +292,7 @@ async fn pause_is_missed_if_the_leaving_node_cannot_be_recommissioned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failing_recommission_warns_once_and_its_node_stays_listed() {
+async fn recommission_that_keeps_failing_causes_one_warning() {
     // The death of n3 makes the guard try to clear the mark of n5.
     let operation = remove_n5_while_n3_dies_and_recommissions_fail(PortErrorKind::Denied).await;
 
@@ -269,5 +301,5 @@ async fn failing_recommission_warns_once_and_its_node_stays_listed() {
     let failures =
         stopped.warnings().iter().filter(|warning| warning.kind == WarningKind::RecommissionFailed);
     assert_eq!(Vec::from_iter(failures.map(|warning| warning.node)), [Some(NodeId(5))]);
-    assert_eq!(stopped.outlook().marked, [NodeId(5)]);
+    assert_eq!(stopped.outlook().marked, [NodeId(5)], "the stop must report that n5 is still marked");
 }
