@@ -187,17 +187,17 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
     const GATEWAY: &str = "127.0.0.1:26257";
 
     let member_dies: Disturb = |world| assert!(world.kill("n2"));
-    let someone_clears_our_mark: Disturb =
+    let someone_recommissions_n6: Disturb =
         |world| drop(world.cluster().recommission(&GATEWAY.into(), &[NodeId(6)]));
-    let someone_marks_n5: Disturb = |world| drop(world.cluster().decommission(&GATEWAY.into(), &[NodeId(5)]));
-    let stall_time_passes: Disturb = |world| world.advance(Duration::from_secs(25 * 60));
+    let someone_decommissions_n5: Disturb =
+        |world| drop(world.cluster().decommission(&GATEWAY.into(), &[NodeId(5)]));
+    let wait_reaches_its_limit: Disturb = |world| world.advance(Duration::from_secs(25 * 60));
 
-    // In the evidence, "by" is followed by "someone else".
     let cases = [
         (member_dies, "n2 (node 2) is down"),
-        (someone_clears_our_mark, "was recommissioned by"),
-        (someone_marks_n5, "was marked by"),
-        (stall_time_passes, "has not returned within 25m"),
+        (someone_recommissions_n6, "was recommissioned by someone else"),
+        (someone_decommissions_n5, "was marked by someone else"),
+        (wait_reaches_its_limit, "has not returned within 25m"),
     ];
 
     for (disturb, why) in cases {
@@ -241,33 +241,53 @@ async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
     assert!(stopped.to_string().contains("--journal DIR"), "{stopped}");
 }
 
-/// The repair uses the shared store only for the lock. Tokio's paused clock is separate from the simulated
-/// one, so the test advances both.
-#[tokio::test(start_paused = true)]
-async fn repair_with_local_journals_holds_the_shared_lock_if_it_can_but_does_not_need_it() {
-    let site = Site::with_two_instances().await;
+const BRIEF_OUTAGE_SECONDS: u64 = 10;
+
+/// Starts a repair that uses the shared store only for the lock. The store is down, so it starts without
+/// that.
+async fn start_repair_with_local_journals_in_an_outage(site: &Site) -> (Cluster, Operation) {
     let builder = ClusterBuilder::simulated(&site.world).store(site.store.clone());
     let local = builder.journals(Arc::new(MemJournals::default())).build().await.unwrap();
-    let other_process = site.store.connect();
-
-    // The repair starts without the lock, because the store is down.
     site.world.kill("n6");
     let plan = local.plan_within(Change::remove(["n6"]).gone().pace(Pace::Server), PATIENCE).await.unwrap();
-    let outage_seconds = 10;
-    site.store.fail_during(site.next_seconds(outage_seconds));
+
+    site.store.fail_during(site.next_seconds(BRIEF_OUTAGE_SECONDS));
     let repair = local.start(plan).await.unwrap();
-    let mut events = repair.events();
+    (local, repair)
+}
 
-    // The store returns, and the repair takes its lock.
-    site.let_run_for_seconds(&repair, outage_seconds + 1).await;
+/// Advances the simulated clock past the outage, and also Tokio's paused clock, which is separate.
+async fn let_repair_see_the_store_return(site: &Site, repair: &Operation) {
+    site.let_run_for_seconds(repair, BRIEF_OUTAGE_SECONDS + 1).await;
     tokio::time::advance(Duration::from_secs(1)).await;
-    site.let_run_for_seconds(&repair, 5).await;
-    assert!(other_process.acquire("a scale-out").await.is_err());
+    site.let_run_for_seconds(repair, 5).await;
+}
 
-    // The repair loses the lock to another process, and still finishes.
+#[tokio::test(start_paused = true)]
+async fn repair_with_local_journals_takes_the_shared_lock_once_the_store_returns() {
+    let site = Site::with_two_instances().await;
+    let other_process = site.store.connect();
+    let (_local, repair) = start_repair_with_local_journals_in_an_outage(&site).await;
+
+    let_repair_see_the_store_return(&site, &repair).await;
+
+    assert!(other_process.acquire("a scale-out").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_with_local_journals_finishes_even_if_it_loses_the_shared_lock() {
+    let site = Site::with_two_instances().await;
+    let other_process = site.store.connect();
+    let (_local, repair) = start_repair_with_local_journals_in_an_outage(&site).await;
+    let mut events = repair.events();
+    let_repair_see_the_store_return(&site, &repair).await;
+
+    // The repair now has the lock. It is cut off from the store until another process can take that.
     site.store.cut_off_during(site.next_seconds(30));
     site.let_run_for_seconds(&repair, SECONDS_TO_LOSE_LEASE).await;
     let _taken = other_process.acquire("a scale-out").await.unwrap();
+
+    // Both the simulated clock and Tokio's must advance for the repair to notice.
     site.let_run_for_seconds(&repair, 10).await;
     tokio::time::advance(Duration::from_secs(1)).await;
     repair.wait().await.unwrap();
@@ -279,12 +299,14 @@ async fn repair_with_local_journals_holds_the_shared_lock_if_it_can_but_does_not
     assert!(log.contains("another process has the store's lock"));
 }
 
+/// If a member fails while five shrink to four, the operation's guard recommissions the leaving node. It
+/// watches for as long as ranges drop replicas.
 #[tokio::test(start_paused = true)]
 async fn guard_keeps_watching_while_an_undo_waits_for_the_store() {
     let world = World::started(5);
     world.advance(Duration::from_secs(900));
     let shared_store = MemStore::new(&world);
-    // Without nudges, the system ranges take a minute to shrink from five replicas to three.
+    // Without move requests, the system ranges take a minute to shrink from five replicas to three.
     let builder = ClusterBuilder::simulated(&world).ports(|ports| Ports { queue: None, ..ports });
     let cluster = builder.store(shared_store.clone()).build().await.unwrap();
 

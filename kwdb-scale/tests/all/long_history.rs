@@ -1,4 +1,4 @@
-//! Which journals are read when there are many.
+//! Which journals are read when there are many. Their ids sort by age, and all but the newest 20 are "old".
 
 use std::sync::{Arc, Mutex};
 
@@ -69,7 +69,7 @@ struct LongHistory {
 }
 
 impl LongHistory {
-    async fn with_finished_journals(ids: std::ops::Range<u32>) -> Self {
+    async fn with_finished_journals_numbered(ids: std::ops::Range<u32>) -> Self {
         let world = World::started(6);
         let removal_of_n6 = record_removal(&world, "n6").await;
         let removal_of_n5 = record_removal(&world, "n5").await;
@@ -91,9 +91,10 @@ impl LongHistory {
     }
 }
 
+/// Journals are numbered from the oldest on. Only the newest 20 are always read: here, 110 to 129.
 #[tokio::test]
 async fn everyday_calls_find_an_old_unfinished_journal_without_opening_old_finished_ones() {
-    let history = LongHistory::with_finished_journals(102..130).await;
+    let history = LongHistory::with_finished_journals_numbered(102..130).await;
     history.write_journal("100", &history.removal_of_n6.interrupted);
     let cluster = &history.cluster;
 
@@ -108,12 +109,13 @@ async fn everyday_calls_find_an_old_unfinished_journal_without_opening_old_finis
 }
 
 #[tokio::test]
-async fn interrupted_operation_is_not_unfinished_if_an_old_journal_has_finished_its_plan() {
-    let history = LongHistory::with_finished_journals(102..130).await;
+async fn interrupted_operation_counts_as_finished_if_a_later_one_has_completed_its_plan() {
+    let history = LongHistory::with_finished_journals_numbered(102..130).await;
     let removal = &history.removal_of_n6;
     history.write_journal("100", &removal.interrupted);
     assert_eq!(history.cluster.unfinished().await.unwrap().len(), 1);
 
+    // This journal is not among the newest 20, which are always read. The plan id in its name identifies it.
     history.write_journal(&format!("101-scale-in-{}", removal.plan_id), &removal.done);
 
     assert!(history.cluster.unfinished().await.unwrap().is_empty());
@@ -121,8 +123,10 @@ async fn interrupted_operation_is_not_unfinished_if_an_old_journal_has_finished_
 
 #[tokio::test]
 async fn stop_of_a_node_is_known_even_if_only_an_old_finished_journal_records_it() {
-    let history = LongHistory::with_finished_journals(102..130).await;
+    let history = LongHistory::with_finished_journals_numbered(102..130).await;
     let observation = history.cluster.review(Change::remove(["n4"])).await.unwrap().observation;
+
+    // The removal has stopped n6. Its journal, 101, is not among the newest 20, which are always read.
     let removal = &history.removal_of_n6;
     history.write_journal(&format!("101-scale-in-{}", removal.plan_id), &removal.done);
 

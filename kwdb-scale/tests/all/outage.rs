@@ -160,8 +160,8 @@ fn announces_stop(record: &Record) -> bool {
 
 #[tokio::test]
 async fn removal_succeeds_with_a_short_lease_that_can_be_extended() {
-    // The lock has a lease of 20 s, which is too short for an action. It can be extended, but panics unless
-    // the operation has shortened it again since the last extension.
+    // The lock's lease of 20 s is too short for an action. So the operation must extend it for each action,
+    // and shorten it afterwards. The fake lock panics at two extensions in a row.
     let no_fault: BeforeEachRecord = |_, _, _| {};
 
     let (store, result) = remove_n5_with(no_fault).await;
@@ -224,8 +224,8 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
     }
 }
 
-/// The journal becomes unreachable right after the mark. The operation must stop, but not while its guard is
-/// still needed.
+/// The journal becomes unreachable right after the decommission of n5 has begun (the "mark"). While ranges
+/// drop replicas, the operation must keep running, to recommission n5 if a member fails.
 #[tokio::test]
 async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replicas() {
     let fails_after_mark: BeforeEachRecord = |state, record, _| {

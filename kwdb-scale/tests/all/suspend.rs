@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kwdb_scale::core::execute::{End, JournalRecord, Operation, Ports, StopReason};
 use kwdb_scale::core::plan::Plan;
-use kwdb_scale::core::policy::TS_REBALANCE;
+use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET, TS_REBALANCE};
 use kwdb_scale::core::ports::{Journal, LockGuard, OperationLock, PortError, PortErrorKind, async_trait};
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
@@ -71,13 +71,15 @@ async fn suspended_scale_in_moves_no_data() {
 async fn suspension_restores_the_raised_rates() {
     let world = six_members();
     let cluster = Cluster::simulated(&world);
-    let before = rate_and_balance_settings(&world);
+    let rate_settings = || {
+        [TIME_BUDGET, REBALANCE_RATE, RECOVERY_RATE]
+            .map(|name| world.cluster().setting(name).map(str::to_owned))
+    };
+    let before = rate_settings();
 
     start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
 
-    // The first three settings are a copy's time limit and the two rates. The others keep balancing off
-    // during the pause.
-    assert_eq!(rate_and_balance_settings(&world)[..3], before[..3], "the rates are restored");
+    assert_eq!(rate_settings(), before);
 }
 
 #[tokio::test]
@@ -186,17 +188,25 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
         world.advance(until_seen_down);
         let replace = Change::replace([format!("n{dead_host}")], ["n7"]).gone();
         let plan = cluster.plan_within(replace, PATIENCE).await.unwrap();
-        let repair = cluster.start(plan).await.unwrap();
-
-        // Unlike the scale-in, the repair cannot be paused.
-        assert_eq!(repair.suspend().unwrap_err().reason(), Some(ErrorReason::CannotPause));
-        repair.wait().await.unwrap();
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
 
         // The scale-in is undone, and n7 has taken the dead node's place.
         assert_eq!(rate_and_balance_settings(&world), before);
         assert!(cluster.unfinished().await.unwrap().is_empty());
         assert_eq!(cluster.observe().await.unwrap().members().len(), 6);
     }
+}
+
+#[tokio::test]
+async fn running_repair_cannot_be_suspended() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    world.kill("n4");
+    let plan = cluster.plan_within(Change::remove(["n4"]).gone(), PATIENCE).await.unwrap();
+    let repair = cluster.start(plan).await.unwrap();
+
+    assert_eq!(repair.suspend().unwrap_err().reason(), Some(ErrorReason::CannotPause));
+    repair.wait().await.unwrap();
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

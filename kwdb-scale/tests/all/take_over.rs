@@ -149,9 +149,10 @@ async fn take_over_is_refused_in_favour_of_a_removal_as_gone_if_the_marked_node_
     assert!(error.cures().contains(&remove_as_gone), "{:?}", error.cures());
 }
 
+/// If a member fails while five shrink to four, KWDB drops live replicas. The operation's guard prevents
+/// that: it recommissions the leaving node.
 #[tokio::test]
-async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
-    // With n5 marked, the system ranges shrink from five replicas to three.
+async fn take_over_recommissions_its_node_until_a_dead_member_is_back() {
     let (world, cluster) = five_members_with_n5_marked().await;
     let plan = cluster.plan(take_over_n5()).await.unwrap();
     assert!(world.kill("n2"));
