@@ -93,18 +93,18 @@ async fn run_and_log_for(time: Duration, world: &World, operation: &Operation) -
 /// If a member fails while five shrink to four, KWDB drops live replicas. The operation's guard prevents
 /// that: it recommissions the leaving node, which clears its decommission mark.
 #[tokio::test(start_paused = true)]
-async fn recommission_is_not_repeated_while_its_effect_spreads() {
+async fn recommission_is_not_repeated_while_members_still_show_the_old_mark() {
     // n3 dies as soon as the leaving n5 is marked.
     let world = World::started(5);
     world.when(is_marked, |model| assert!(model.kill_node(&SimHost::numbered(3).address)));
-    let control = Arc::new(Faulty::new(&world, world.ports().control));
+    let call_counter = Arc::new(Faulty::new(&world, world.ports().control));
 
-    // The members go on showing the mark for four seconds after it is cleared. `control` only counts calls.
+    // The members go on showing the mark for four seconds after it is cleared.
     let still_marked = keep_showing(Mark::Set);
-    let builder = with_control(with_edited_answers(&world, still_marked), &control);
+    let builder = with_control(with_edited_answers(&world, still_marked), &call_counter);
     let operation = start(builder, Change::remove([N5]).pace(Pace::Server)).await;
     run_and_log_for(MINUTE, &world, &operation).await;
-    assert_eq!(control.count(Call::Recommission), 1);
+    assert_eq!(call_counter.count(Call::Recommission), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -135,7 +135,9 @@ fn queue_that_records_times(world: &World, times: Arc<Mutex<Vec<Timestamp>>>) ->
 
 /// Runs a removal of n5 for 20 s, and returns the times of its requests to move ranges. From the first
 /// request on, `edit` changes the members' answers.
-async fn times_of_move_requests(edit: impl Fn(&mut Answer) + Send + Sync + 'static) -> Vec<Timestamp> {
+async fn times_of_move_requests_in_removal_of_n5(
+    edit: impl Fn(&mut Answer) + Send + Sync + 'static,
+) -> Vec<Timestamp> {
     let world = World::started(5);
     let requests = Arc::new(Mutex::new(Vec::new()));
     let requests_so_far = requests.clone();
@@ -153,13 +155,14 @@ async fn times_of_move_requests(edit: impl Fn(&mut Answer) + Send + Sync + 'stat
     requests.lock().unwrap().clone()
 }
 
+/// The "mark" is the flag that shows that a node is being decommissioned.
 #[tokio::test(start_paused = true)]
 async fn scale_in_keeps_requesting_moves_while_every_member_shows_the_mark() {
     let leave_answers_unchanged = |_: &mut Answer| {};
 
-    let times = times_of_move_requests(leave_answers_unchanged).await;
+    let times = times_of_move_requests_in_removal_of_n5(leave_answers_unchanged).await;
 
-    let soon_after_first_request = times[0] + LAG;
+    let soon_after_first_request = times[0] + Duration::from_secs(4);
     assert!(times.iter().any(|at| *at >= soon_after_first_request), "{times:?}");
 }
 
@@ -174,9 +177,9 @@ async fn scale_in_stops_requesting_moves_once_a_member_no_longer_shows_the_mark(
         }
     };
 
-    let times = times_of_move_requests(hide_mark_on_n4).await;
+    let times = times_of_move_requests_in_removal_of_n5(hide_mark_on_n4).await;
 
-    let soon_after_first_request = times[0] + LAG;
+    let soon_after_first_request = times[0] + Duration::from_secs(4);
     assert!(times.iter().all(|at| *at < soon_after_first_request), "{times:?}");
 }
 

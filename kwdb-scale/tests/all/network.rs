@@ -115,21 +115,28 @@ fn time_of_first_line_with(lines: &[(Timestamp, String)], words: &str) -> Option
     lines.iter().find(|(_, line)| line.contains(words)).map(|(at, _)| *at)
 }
 
+#[track_caller]
+fn assert_only_victim_is_reported_down_and_back(lines: &[(Timestamp, String)], victim: NodeId) {
+    for (_, line) in lines.iter().filter(|(_, line)| line.contains(" is down")) {
+        assert!(line.contains(&format!("({victim}) is down")), "{victim}: {line}");
+    }
+    let is_back = format!("({victim}) was missing, and is live again");
+    assert!(time_of_first_line_with(lines, &is_back).is_some());
+}
+
 /// If a member fails while five shrink to four, KWDB drops live replicas. The operation's guard prevents
 /// that: it recommissions the leaving node, which clears its decommission mark.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn guard_recommissions_within_seconds_whichever_member_is_cut_off() {
-    // At the mark of n5, the member `victim` is cut off from the other nodes. The member `hidden` stays
-    // healthy, but the operation cannot reach it.
-    let none_hidden = None;
-    let n1_hidden = Some(1);
-    for (victim, hidden) in [(1, none_hidden), (2, none_hidden), (4, none_hidden), (3, n1_hidden)] {
+    // At the mark of n5, the member `victim` is cut off from the other nodes. In the last case, the operation
+    // also loses its own link to the healthy n1.
+    for (victim, other_cuts) in [(1, vec![]), (2, vec![]), (4, vec![]), (3, vec![Link::Node(address(1))])] {
         let world = settled_members(5);
         let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
         marked.then_cut(&world, Link::Peers(address(victim)), seconds(120));
-        if let Some(hidden) = hidden {
-            marked.then_cut(&world, Link::Node(address(hidden)), seconds(120));
+        for link in other_cuts {
+            marked.then_cut(&world, link, seconds(120));
         }
 
         let victim = NodeId(victim.into());
@@ -142,14 +149,9 @@ async fn guard_recommissions_within_seconds_whichever_member_is_cut_off() {
         let operation = start(&cluster, Change::remove(["n5"])).await;
         let lines = assert_finishes(operation).await;
 
-        // The guard clears the mark of n5 within seconds, and calls no member down but the victim.
         let delay = cleared.time().duration_since(down.time());
         assert!(delay <= SignedDuration::from_secs(5), "{victim}: {delay:#}");
-        for (_, line) in lines.iter().filter(|(_, line)| line.contains(" is down")) {
-            assert!(line.contains(&format!("({victim}) is down")), "{victim}: {line}");
-        }
-        let is_back = format!("({victim}) was missing, and is live again");
-        assert!(time_of_first_line_with(&lines, &is_back).is_some());
+        assert_only_victim_is_reported_down_and_back(&lines, victim);
     }
 }
 
@@ -201,19 +203,23 @@ async fn guard_limits_how_often_a_node_is_marked_while_a_member_keeps_failing() 
     // Without move requests, ranges take minutes to drop replicas, and the guard watches for that long.
     let cluster = connect(&world, without_move_requests).await;
 
-    // Each failure of n3 makes the guard clear the mark. The first run gives up after three marks, and the
-    // first resume after one more. The second resume meets no failure.
-    let mut operation = start(&cluster, Change::remove(["n5"])).await;
-    for marks_so_far in [3, 4] {
+    let assert_gives_up = async |operation: Operation| {
         let stopped = operation.wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::GateClosed));
         assert!(stopped.to_string().contains("n3 (node 3) has failed"), "{stopped}");
-        assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), marks_so_far);
         assert!(!is_marked(&world.cluster(), NodeId(5)));
+    };
+    let resume = async || cluster.resume(cluster.history().await.unwrap().last().unwrap()).await.unwrap();
+    let marks_so_far = || marks.iter().filter(|mark| mark.has_come()).count();
 
-        operation = cluster.resume(cluster.history().await.unwrap().last().unwrap()).await.unwrap();
-    }
-    operation.wait().await.unwrap();
+    assert_gives_up(start(&cluster, Change::remove(["n5"])).await).await;
+    assert_eq!(marks_so_far(), 3, "the first run must try three times");
+
+    assert_gives_up(resume().await).await;
+    assert_eq!(marks_so_far(), 4, "a resume must try only once more");
+
+    // The four failures are over, so the next resume finishes.
+    resume().await.wait().await.unwrap();
 
     // Each new mark has waited until n3 was back, and had stayed healthy for a while.
     let healthy_for = seconds(30);
@@ -403,12 +409,11 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
 
 #[tokio::test(start_paused = true)]
 async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
-    let mut times = Vec::new();
-    for drops_packets in [false, true] {
+    let seconds_of_repair = async |cut_links: &[Link]| {
         let world = settled_members(5);
         world.add_host(SimHost::numbered(6));
-        if drops_packets {
-            world.cluster().cut(Link::Host(address(5)));
+        for link in cut_links {
+            world.cluster().cut(link.clone());
         }
         lose_n5(&world);
         let until_gossip_forgets_its_stores = seconds(150);
@@ -419,11 +424,13 @@ async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
         let cluster = Cluster::simulated(&world);
         let operation = start(&cluster, change).await;
         assert_finishes(operation).await;
-        times.push(world.now().duration_since(began).as_secs());
-    }
+        world.now().duration_since(began).as_secs()
+    };
 
-    let [with_answers, with_drops] = times[..] else { panic!("{times:?}") };
-    assert!(with_drops < with_answers + 60, "{times:?}");
+    let with_answers = seconds_of_repair(&[]).await;
+    let with_drops = seconds_of_repair(&[Link::Host(address(5))]).await;
+
+    assert!(with_drops < with_answers + 60, "{with_drops} s against {with_answers} s");
 }
 
 #[tokio::test(start_paused = true)]

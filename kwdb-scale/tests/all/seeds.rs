@@ -32,7 +32,7 @@ async fn silent_seeds_are_not_awaited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn seed_that_is_cut_off_is_not_preferred_to_a_slow_one() {
+async fn seed_that_has_lost_its_peers_is_not_chosen_although_it_answers_first() {
     // n1 does not answer us. n2 answers at once, but has lost its peers.
     let world = World::started(5);
     world.cut_off("n2");
