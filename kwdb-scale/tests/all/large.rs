@@ -131,11 +131,11 @@ async fn least_seconds_to_empty(world: &World) -> f64 {
 /// default is `Pace::Tail`.
 #[tokio::test]
 #[ignore = "slow"]
-async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
+async fn move_requests_empty_a_node_faster_than_kwdb_alone() {
     // These are the seconds until n4 is empty, summed over five clusters. `lower_bound` is the least that the
     // rate allows.
     let mut lower_bound = 0.0;
-    let mut server_pace = 0.0;
+    let mut kwdb_alone = 0.0;
     let mut default_pace = 0.0;
     let mut raised_rate = 0.0;
 
@@ -143,18 +143,18 @@ async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
         let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 12, range_mib: 128 }
             .settled_with_seed(seed);
         lower_bound += least_seconds_to_empty(&world).await;
-        server_pace += measure_emptying(&world, remove_n4_at(Pace::Server)).await.seconds;
+        kwdb_alone += measure_emptying(&world, remove_n4_at(Pace::Server)).await.seconds;
         default_pace += measure_emptying(&world, remove_n4_at(Pace::Tail)).await.seconds;
         raised_rate +=
             measure_emptying(&world, remove_n4_at(Pace::Full).rate("1GiB".parse().unwrap())).await.seconds;
     }
 
     let seconds = format!(
-        "on the virtual clock: limit {lower_bound}, alone {server_pace}, default {default_pace}, raised {raised_rate}"
+        "in seconds: lower bound {lower_bound}, alone {kwdb_alone}, default {default_pace}, raised {raised_rate}"
     );
     assert!(default_pace <= 1.3 * lower_bound, "the default must be near the lower bound {seconds}");
-    assert!(default_pace <= 0.9 * server_pace, "the default must beat KWDB alone {seconds}");
-    assert!(raised_rate <= 0.2 * server_pace, "a raised rate must be five times as fast {seconds}");
+    assert!(default_pace <= 0.9 * kwdb_alone, "the default must beat KWDB alone {seconds}");
+    assert!(raised_rate <= 0.2 * kwdb_alone, "a raised rate must be five times as fast {seconds}");
 }
 
 /// KWDB's scanner would reach the range during a long copy that we requested, and restart the copy.
@@ -360,8 +360,7 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
     assert!(estimates.iter().all(|eta| *eta >= a_third_of_one_copy), "{estimates:?}");
 }
 
-/// Slow copies count as progress, even if more ranges are left than the 256 that the executor lists at once.
-/// So neither `stall_after` nor `empty_deadline` stops this scale-in within an hour.
+/// Slow copies count as progress, so neither `stall_after` nor `empty_deadline` stops this scale-in.
 #[tokio::test]
 async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 400, range_mib: 512 }.settled();
@@ -380,6 +379,9 @@ async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
         operation.advance(Duration::from_secs(60)).await;
         assert_eq!(operation.ledger().ended, None::<End>, "the scale-in must still run");
     }
+
+    // The operation lists only some of the remaining ranges at a time. The test must cover such a partial
+    // list.
     let most_ranges_in_a_list = 256;
     assert!(world.cluster().replica_count(NodeId(4)) > most_ranges_in_a_list);
 }

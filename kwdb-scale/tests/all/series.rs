@@ -159,8 +159,7 @@ async fn full_pace_speeds_up_a_repair_with_time_series_data() {
 
 #[tokio::test]
 async fn from_v3_2_even_the_slowest_pace_requests_that_time_series_ranges_drop_surplus_replicas() {
-    for release in ["V3.1.0", "V3.2.0"] {
-        let is_requested = release == "V3.2.0";
+    let requests_on = async |release| {
         let world = SeriesCluster { release, members: 5, tables: 10 }.with_empty_host();
 
         // With four members left, these ranges shrink from five replicas to three.
@@ -169,8 +168,11 @@ async fn from_v3_2_even_the_slowest_pace_requests_that_time_series_ranges_drop_s
 
         // At `Pace::Server`, an operation otherwise leaves all ranges to KWDB, and sends no requests.
         let run = Run::new(&world, Change::remove(["n5"]).pace(Pace::Server)).await.finish().await;
-        assert_eq!(run.series_requests() > 0, is_requested, "{release}");
-    }
+        run.series_requests()
+    };
+
+    assert_eq!(requests_on("V3.1.0").await, 0);
+    assert!(requests_on("V3.2.0").await > 0);
 }
 
 #[tokio::test]
@@ -187,19 +189,21 @@ async fn repair_requests_time_series_moves_only_while_the_setting_for_dead_nodes
     let until_seen_down = Duration::from_secs(30);
     world.advance(until_seen_down);
 
-    for is_on in [true, false] {
+    // `TS_DEAD_REBALANCE` lets KWDB replace the time-series replicas of dead nodes. It is set during the
+    // repair, which gets 5 s to notice.
+    let requests_after_setting_it_to = async |value| {
         let mut run = Run::new(&world, Change::remove(["n4"]).gone().pace(Pace::Full)).await;
-
-        // This setting lets KWDB replace the time-series replicas of dead nodes. If it is switched off during
-        // the repair, the requests for those ranges must end within 5 s.
         run.continue_for_seconds(20).await;
-        run.world.cluster().set_setting(TS_DEAD_REBALANCE, &is_on.to_string()).unwrap();
+        run.world.cluster().set_setting(TS_DEAD_REBALANCE, value).unwrap();
         run.continue_for_seconds(5).await;
 
         let before = run.series_requests();
         run.continue_for_seconds(20).await;
-        assert_eq!(run.series_requests() > before, is_on);
-    }
+        run.series_requests() - before
+    };
+
+    assert!(requests_after_setting_it_to("true").await > 0);
+    assert_eq!(requests_after_setting_it_to("false").await, 0);
 }
 
 #[tokio::test]

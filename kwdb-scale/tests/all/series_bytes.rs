@@ -273,8 +273,10 @@ async fn shares_of_time_series_data_count_bytes_and_not_ranges() {
     }
 }
 
+/// The nodes with the huge range hold far more bytes than the others. The last lines of the scale-out (its
+/// "ending") give advice only if that excess is a noticeable part of a disk.
 #[tokio::test]
-async fn ending_advises_evening_out_bytes_only_if_the_excess_is_large_for_the_disk() {
+async fn uneven_shares_of_bytes_get_advice_only_if_the_disks_are_small() {
     let on_small_disks = ending_of_scale_out_with_one_huge_range(SMALL_DISK_GIB).await;
     let on_ample_disks = ending_of_scale_out_with_one_huge_range(AMPLE_DISK_GIB).await;
 

@@ -44,25 +44,33 @@ impl SettingsControl for WithoutReset {
     }
 }
 
+async fn run_scale_in_that_raises_both_rates(world: &World, port: SettingsPort) {
+    let cluster = cluster_with_settings_port(world, port).await;
+    let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
 #[tokio::test]
-async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
-    // The scale-in raises two rates. The recovery rate gets its old value back. The rebalance rate was never
-    // set, so it is reset, or set to its default of 16 MiB if the port cannot reset.
-    let not_stored = None;
-    let default_in_bytes = Some("16777216");
-    for (port, stored_rebalance_rate) in
-        [(SettingsPort::CanReset, not_stored), (SettingsPort::CannotReset, default_in_bytes)]
-    {
+async fn changed_setting_is_restored_to_its_exact_value() {
+    for port in [SettingsPort::CanReset, SettingsPort::CannotReset] {
         let world = World::started(4);
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
-        let cluster = cluster_with_settings_port(&world, port).await;
 
-        let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
-        cluster.start(plan).await.unwrap().wait().await.unwrap();
+        run_scale_in_that_raises_both_rates(&world, port).await;
 
-        let model = world.cluster();
-        assert_eq!(model.stored_setting(RECOVERY_RATE), Some("15000000"));
-        assert_eq!(model.stored_setting(REBALANCE_RATE), stored_rebalance_rate);
+        assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), Some("15000000"));
+    }
+}
+
+#[tokio::test]
+async fn setting_that_was_never_set_returns_to_its_default() {
+    // A reset leaves no stored value. A port that cannot reset stores the default of 16 MiB instead.
+    for (port, stored) in [(SettingsPort::CanReset, None), (SettingsPort::CannotReset, Some("16777216"))] {
+        let world = World::started(4);
+
+        run_scale_in_that_raises_both_rates(&world, port).await;
+
+        assert_eq!(world.cluster().stored_setting(REBALANCE_RATE), stored);
     }
 }
 

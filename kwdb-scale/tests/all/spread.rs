@@ -253,7 +253,6 @@ fn is_of_table(range: &RangeRow, table: &str) -> bool {
 struct Balancing {
     seconds_to_fill: f64,
     moves: f64,
-    first_request: Option<jiff::SignedDuration>,
 }
 
 async fn add_n4_and_assert_forecast_holds(world: &World, pace: Pace) -> Balancing {
@@ -262,8 +261,7 @@ async fn add_n4_and_assert_forecast_holds(world: &World, pace: Pace) -> Balancin
     let run = run.finish().await;
 
     run.assert_forecast_is_within_a_factor_of_two(pace);
-    let first_request = run.time_until_first_request();
-    Balancing { seconds_to_fill, moves: run.moves(), first_request }
+    Balancing { seconds_to_fill, moves: run.moves() }
 }
 
 /// At a faster pace than `Pace::Server`, an operation sends requests that make KWDB move ranges sooner.
@@ -275,18 +273,26 @@ async fn faster_paces_fill_a_new_node_sooner_with_few_extra_moves() {
     let tail = add_n4_and_assert_forecast_holds(&world, Pace::Tail).await;
     let full = add_n4_and_assert_forecast_holds(&world, Pace::Full).await;
     let results = [server, tail, full];
-    println!("{results:?}");
-
-    // `Full` sends requests from the start, and `Tail` only when few ranges are left or their movement slows
-    // down.
-    assert!(server.first_request.is_none(), "{results:?}");
-    assert!(full.first_request.is_some(), "{results:?}");
-    assert!(full.first_request < tail.first_request, "{results:?}");
 
     // The requests fill n4 sooner, and may cost at most 30 % more moves.
     assert!(full.seconds_to_fill <= 0.25 * server.seconds_to_fill, "{results:?}");
     assert!(tail.seconds_to_fill < server.seconds_to_fill, "{results:?}");
     assert!(full.moves.max(tail.moves) <= 1.3 * server.moves, "{results:?}");
+}
+
+#[tokio::test]
+async fn faster_pace_begins_its_requests_sooner() {
+    let world = three_members(TableSize { ranges: 300, range_mib: 0 });
+    let first_request_at =
+        async |pace| Run::add_n4(&world, pace).await.finish().await.time_until_first_request();
+
+    assert_eq!(first_request_at(Pace::Server).await, None);
+
+    // `Full` sends requests from the start, and `Tail` only when few ranges are left or their movement slows
+    // down.
+    let full = first_request_at(Pace::Full).await.unwrap();
+    let tail = first_request_at(Pace::Tail).await.unwrap();
+    assert!(full < tail, "{full:#} against {tail:#}");
 }
 
 #[tokio::test]
@@ -313,12 +319,11 @@ async fn full_pace_applies_to_balancing_after_replace_and_members() {
 /// Adds n4 without requests to move ranges (`Pace::Server`) and with them (`Pace::Full`), and sums the
 /// results of four random worlds.
 #[tokio::test]
-async fn full_pace_requests_large_ranges_one_at_a_time_without_doing_much_worse_than_kwdb_alone() {
+async fn full_pace_does_not_do_much_worse_than_kwdb_alone_with_large_ranges() {
     let mut server_seconds = 0.0;
     let mut full_seconds = 0.0;
     let mut server_share = 0;
     let mut full_share = 0;
-    let mut requests = 0;
 
     for seed in 1..=4 {
         let world = three_members_with_seed(seed, TableSize { ranges: 12, range_mib: 128 });
@@ -328,10 +333,7 @@ async fn full_pace_requests_large_ranges_one_at_a_time_without_doing_much_worse_
 
         let mut run = Run::add_n4(&world, Pace::Full).await;
         full_seconds += run.seconds_until_n4_is_filled().await;
-        let run = run.finish().await;
-        requests += run.count_requests(|r| is_of_table(&r.range, "large"));
-        assert_eq!(run.overlapping_requests("large"), 0);
-        full_share += run.ranges_on_n4("large");
+        full_share += run.finish().await.ranges_on_n4("large");
     }
 
     let figures = format!(
@@ -340,9 +342,22 @@ async fn full_pace_requests_large_ranges_one_at_a_time_without_doing_much_worse_
     println!("{figures}");
 
     // The full pace may take 20 % longer than KWDB alone, and give n4 20 % fewer large ranges.
-    assert!(requests > 0, "{figures}");
     assert!(full_seconds <= 1.2 * server_seconds, "{figures}");
     assert!(full_share * 10 >= server_share * 8, "{figures}");
+}
+
+#[tokio::test]
+async fn full_pace_requests_large_ranges_one_at_a_time() {
+    let mut requests = 0;
+    for seed in 1..=4 {
+        let world = three_members_with_seed(seed, TableSize { ranges: 12, range_mib: 128 });
+
+        let run = Run::add_n4(&world, Pace::Full).await.finish().await;
+
+        assert_eq!(run.overlapping_requests("large"), 0);
+        requests += run.count_requests(|r| is_of_table(&r.range, "large"));
+    }
+    assert!(requests > 0, "the test needs requests for large ranges");
 }
 
 #[tokio::test]
@@ -397,21 +412,33 @@ async fn before_v3_2_only_the_full_pace_costs_a_new_node_much_of_its_time_series
     let tail = Run::add_n4(&world, Pace::Tail).await.finish().await;
     let full = Run::add_n4(&world, Pace::Full).await.finish().await;
 
-    for (run, pace) in [(&server, Pace::Server), (&tail, Pace::Tail), (&full, Pace::Full)] {
-        assert_eq!(run.series_requests(), 0);
-        run.assert_forecast_is_within_a_factor_of_two(pace);
-    }
+    assert_eq!([&server, &tail, &full].map(Run::series_requests), [0, 0, 0]);
     assert!(full.requests() > 100, "most of the 200 relational ranges must be requested");
-
-    assert!(!server.warns_of_a_smaller_time_series_share());
-    assert!(!tail.warns_of_a_smaller_time_series_share());
-    assert!(full.warns_of_a_smaller_time_series_share());
 
     // Of the share that KWDB alone gives n4, `Tail` (the default) keeps 90 %, and `Full` 40 %.
     let share = |run: &Run| run.ranges_on_n4("series");
     let shares = [&server, &tail, &full].map(share);
     assert!(share(&tail) * 100 >= share(&server) * 90, "{shares:?}");
     assert!(share(&full) * 100 >= share(&server) * 40, "{shares:?}");
+}
+
+#[tokio::test]
+async fn before_v3_2_only_the_full_pace_warns_of_a_smaller_time_series_share() {
+    let world = v3_1_with_both_kinds_of_ranges();
+
+    assert!(!Run::add_n4(&world, Pace::Server).await.warns_of_a_smaller_time_series_share());
+    assert!(!Run::add_n4(&world, Pace::Tail).await.warns_of_a_smaller_time_series_share());
+    assert!(Run::add_n4(&world, Pace::Full).await.warns_of_a_smaller_time_series_share());
+}
+
+#[tokio::test]
+async fn before_v3_2_forecast_of_a_scale_out_holds_at_every_pace() {
+    let world = v3_1_with_both_kinds_of_ranges();
+
+    for pace in [Pace::Server, Pace::Tail, Pace::Full] {
+        let run = Run::add_n4(&world, pace).await.finish().await;
+        run.assert_forecast_is_within_a_factor_of_two(pace);
+    }
 }
 
 #[tokio::test]
@@ -422,7 +449,7 @@ async fn new_node_gets_its_share_of_a_single_time_series_table() {
         for pace in [Pace::Tail, Pace::Full] {
             let run = Run::add_n4(&world, pace).await.finish().await;
 
-            // Five ranges have 15 replicas, so an even share of four nodes is 3.75.
+            // Five ranges have 15 replicas, so an even share of four nodes is 3.75. n4 must get no less.
             assert!(run.ranges_on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.ranges_on_n4("series"));
             assert!(!run.warns_of_a_smaller_time_series_share());
         }
@@ -444,9 +471,10 @@ fn ranges_with_learners(world: &World) -> Vec<RangeRow> {
     ranges(world).into_iter().filter(|range| !range.learners.is_empty()).collect()
 }
 
+/// A learner is a replica that is still being copied. A request to move its range would interrupt the copy.
 #[tokio::test]
 async fn no_move_is_requested_for_a_range_with_a_learner() {
-    // The ranges count as small, but slow disks keep several learners waiting for the new store.
+    // Small ranges are requested many at a time, and slow disks make their learners last.
     let mut config = Config::default();
     config.timings.snapshot_bytes_per_second = 256 << 10;
     let world = World::started_with(config, StartMode::MultiReplica, 3);
@@ -454,8 +482,6 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
     add_table(&world, "rows", RangeKind::Relational, TableSize { ranges: 40, range_mib: 1 });
     let mut run = Run::add_n4(&world, Pace::Full).await;
 
-    // Repeatedly note the ranges that have a learner, let the operation run on, and check that it has nudged
-    // none of them while the learner was still there.
     let mut learners_seen = 0;
     while run.seconds() < 90.0 {
         let had_learners: Vec<_> =
@@ -463,10 +489,13 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
         let since = run.world.now();
         run.continue_briefly().await;
 
-        // The executor cannot know of a learner that appeared after it last listed the ranges.
-        let is_known =
-            |r: &Request| r.at > since + Duration::from_secs(2) && had_learners.contains(&r.range.range_id);
-        assert_eq!(run.count_requests(|r| is_known(r) && !r.range.learners.is_empty()), 0);
+        // The operation gets two seconds to notice a learner.
+        let interrupts_a_known_copy = |request: &Request| {
+            had_learners.contains(&request.range.range_id)
+                && request.at > since + Duration::from_secs(2)
+                && !request.range.learners.is_empty()
+        };
+        assert_eq!(run.count_requests(interrupts_a_known_copy), 0);
         learners_seen += had_learners.len();
     }
 
@@ -562,8 +591,7 @@ async fn move_requests_stop_if_they_have_no_effect() {
     assert!((first_round..=three_quarters_of_the_ranges).contains(&requests), "{requests}");
 }
 
-/// A faster pace works by nudges, which need the admin RPC. Without it, the slowest and the fastest pace take
-/// the same time.
+/// A faster pace works by requests to move ranges, which are sent through the admin RPC.
 #[tokio::test]
 async fn without_the_admin_rpc_the_pace_changes_nothing() {
     let world = three_members(TableSize { ranges: 100, range_mib: 0 });
