@@ -61,11 +61,19 @@ async fn answer_is_no_until_the_restarted_node_has_caught_up() {
         let briefly = StopRequest::new(["n2"]).patience(Duration::from_secs(30));
         assert!(!cluster.ok_to_stop(briefly).await.unwrap().is_yes(), "n3 needs minutes to catch up");
 
-        // With enough patience, the answer is yes. The spawn shows that a service can ask from its own task.
-        let wait = async move { cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE)).await };
-        assert!(tokio::spawn(wait).await.unwrap().unwrap().is_yes());
+        let patiently = StopRequest::new(["n2"]).patience(PATIENCE);
+        assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
         assert_eq!(unwritable_ranges_without(&world, "n2"), 0);
     }
+}
+
+#[tokio::test]
+async fn service_can_ask_from_a_spawned_task() {
+    let cluster = Cluster::simulated(&World::started(3));
+
+    let ask = async move { cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE)).await };
+
+    assert!(tokio::spawn(ask).await.unwrap().unwrap().is_yes());
 }
 
 #[tokio::test]
@@ -121,16 +129,15 @@ async fn answer_says_if_catching_up_cannot_be_tested() {
     }
 }
 
-/// The status of ranges shows whether replicas have caught up. A failure to read it is tolerated only if
-/// every member denies access, which is not so in these cases.
+/// The status of ranges shows whether replicas have caught up. Each member is asked for it in one call.
 #[tokio::test]
 async fn answer_is_no_if_reading_the_status_of_ranges_fails() {
     let world = World::started(3);
-    // The answer then says "whether the other replicas have caught up is unknown".
     for (calls, kind) in [
         (Which::All, PortErrorKind::Unreachable),
         (Which::All, PortErrorKind::Unsupported),
         (Which::Nth(2), PortErrorKind::Deadline),
+        // A denial is tolerated only if it comes from every member.
         (Which::Nth(1), PortErrorKind::Denied),
     ] {
         let answer = ask_while_range_status_fails(&world, calls, kind).await;
@@ -151,21 +158,21 @@ async fn wait_ends_at_once_if_time_cannot_help() {
     assert!(!cluster.ok_to_stop(request).await.unwrap().is_yes());
 }
 
+/// Unused ranges whose leader has died "sleep": they elect no new one until they are queried. Only a
+/// leader can confirm that replicas have caught up, so a yes proves that `ok_to_stop` has woken them.
 #[tokio::test]
-async fn idle_ranges_without_a_leader_are_woken() {
+async fn sleeping_ranges_are_woken() {
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     world.restart("n3");
     world.advance(Duration::from_secs(20));
     assert!(world.cluster().sleeping_ranges() > 50, "the restart of n3 must leave many ranges asleep");
 
-    // Unused ranges whose leader has died "sleep": they elect no new one until they are queried. Only a
-    // leader can confirm that replicas have caught up, so a yes proves that `ok_to_stop` has woken them.
     let answer = Cluster::simulated(&world).ok_to_stop(["n2"]).await.unwrap();
     assert!(answer.is_yes(), "{answer}");
 }
 
 #[tokio::test]
-async fn node_that_seems_down_may_be_the_one_that_keeps_ranges_writable() {
+async fn answer_is_no_for_a_node_that_seems_down_but_keeps_ranges_writable() {
     let world = n3_lags_on_five_ranges(RangeKind::Relational);
     assert_eq!(world.cluster().unwritable_ranges(), 0);
 
@@ -226,7 +233,7 @@ fn begin_decommission(world: &World, leaving: NodeId) {
 }
 
 #[tokio::test]
-async fn answer_is_no_while_a_removal_needs_every_member() {
+async fn only_the_leaving_node_may_stop_while_its_removal_needs_every_member() {
     // While five members shrink to four, the system ranges drop two of their five replicas.
     let shrinking = members_with_a_small_table(5);
     begin_decommission(&shrinking, NodeId(5));
@@ -299,27 +306,37 @@ impl FactSource for HiddenStatements {
     }
 }
 
-/// No node may stop during a manual `VACUUM`. If the query that looks for one times out, the answer is yes
-/// but lists the vacuum as untested, which `require_proof` turns into no. An unsupported query leaves nothing
-/// untested.
-#[tokio::test]
-async fn failed_query_for_a_vacuum_is_untested_unless_it_is_unsupported() {
+/// A vacuum is found in the list of running statements. The query for that list fails with `kind`.
+async fn cluster_whose_query_for_a_vacuum_fails(kind: PortErrorKind) -> Cluster {
     let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 5, range_mib: 1 }.settled();
-    for (kind, untested) in
-        [(PortErrorKind::Deadline, &[Untested::Vacuum][..]), (PortErrorKind::Unsupported, &[])]
-    {
-        // A vacuum is found in the list of running statements. The query for that list fails with `kind`.
-        let hide = move |ports: Ports| Ports {
-            facts: Arc::new(HiddenStatements { inner: ports.facts.clone(), error: kind }),
-            ..ports
-        };
-        let cluster = ClusterBuilder::simulated(&world).ports(hide).build().await.unwrap();
+    let hide = move |ports: Ports| Ports {
+        facts: Arc::new(HiddenStatements { inner: ports.facts.clone(), error: kind }),
+        ..ports
+    };
+    ClusterBuilder::simulated(&world).ports(hide).build().await.unwrap()
+}
 
-        let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
-        assert!(answer.is_yes());
-        assert_eq!(answer.untested(), untested);
+/// No node may stop during a manual `VACUUM`, so `ok_to_stop` looks for one.
+#[tokio::test]
+async fn yes_is_unproven_if_the_query_for_a_vacuum_times_out() {
+    let cluster = cluster_whose_query_for_a_vacuum_fails(PortErrorKind::Deadline).await;
 
-        let proven = cluster.ok_to_stop(StopRequest::new(["n2"]).require_proof()).await.unwrap();
-        assert_eq!(proven.is_yes(), untested.is_empty());
-    }
+    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+    assert!(answer.is_yes());
+    assert_eq!(answer.untested(), [Untested::Vacuum]);
+
+    let with_proof = StopRequest::new(["n2"]).require_proof();
+    assert!(!cluster.ok_to_stop(with_proof).await.unwrap().is_yes());
+}
+
+#[tokio::test]
+async fn yes_counts_as_proven_if_the_query_for_a_vacuum_is_unsupported() {
+    let cluster = cluster_whose_query_for_a_vacuum_fails(PortErrorKind::Unsupported).await;
+
+    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+    assert!(answer.is_yes());
+    assert_eq!(answer.untested(), []);
+
+    let with_proof = StopRequest::new(["n2"]).require_proof();
+    assert!(cluster.ok_to_stop(with_proof).await.unwrap().is_yes());
 }

@@ -125,7 +125,7 @@ async fn replaced_node_that_died_during_its_upgrade_blocks_scale_ins_for_the_dea
     };
     assert_eq!(Vec::from_iter(refusal.reasons().map(|reason| reason.check.as_str())), ["none-upgrading"]);
 
-    // The default of 30 minutes has passed already.
+    // A reset shortens the dead time to its default of 30 minutes. Those have passed, so the scale-in runs.
     world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
     cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
@@ -309,20 +309,27 @@ pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
 }
 
 #[tokio::test]
-async fn idle_ranges_are_woken_by_the_start_of_a_repair_and_not_by_its_plan() {
+async fn sleeping_ranges_are_woken_by_the_start_of_a_repair_and_not_by_its_plan() {
     // No client uses the ranges of the table. Those that the dead n3 led "sleep": they elect no new leader
     // until something queries them.
     let world = members_with_dead_n3_and_sleeping_ranges(3);
-    let (cluster, requests) = Requests::watch(&world).await;
+    let cluster = Cluster::simulated(&world);
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
     assert!(world.cluster().sleeping_ranges() > 50, "planning must leave many ranges asleep");
 
     let operation = cluster.start(plan).await.unwrap();
     until(&operation, |snapshot| snapshot.step > 1).await;
     assert_eq!(world.cluster().sleeping_ranges(), 0, "all are awake by the end of the first step");
+}
 
-    // Now that the ranges are awake, the repair can ask KWDB to move each of them.
-    operation.wait().await.unwrap();
+#[tokio::test]
+async fn repair_requests_the_moves_of_ranges_that_were_asleep() {
+    let world = members_with_dead_n3_and_sleeping_ranges(3);
+    let (cluster, requests) = Requests::watch(&world).await;
+
+    let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+
     assert!(
         requests.so_far().len() > EXTRA_IDLE_RANGES as usize,
         "the repair must request hundreds of moves"
@@ -497,13 +504,15 @@ async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
     assert!(operation.ledger().saved.is_empty(), "no setting was changed");
 }
 
+/// This repair copies some ranges before it marks (decommissions) n3. Others may not be moving yet, so an
+/// estimate of the time left would mislead.
 #[tokio::test]
 async fn no_time_is_estimated_from_the_copies_before_the_mark() {
     let world = lose_n3(settled_members(4));
     let cluster = cluster_that_can_be_watched(&world).await;
     let operation = start(&cluster, replace_n3()).await;
 
-    // This repair copies ranges before it marks n3. Collect the estimate of each report up to the mark.
+    // Collect the estimate of each report up to the mark.
     let mut estimates = Vec::new();
     let mut events = operation.events();
     while let Some(event) = events.next().await
@@ -533,13 +542,21 @@ async fn user_tables_get_new_replicas_before_the_dead_node_is_marked() {
     let cluster = cluster_that_can_be_watched(&world).await;
     let operation = start_repair_and_assert_tables_move_before_mark(&world, &cluster).await;
 
+    // The repair then finishes safely: no range has dropped a replica that it needs.
     operation.wait().await.unwrap();
-    assert_eq!(world.cluster().take_weakened_ranges(), [].into(), "no range drops a replica that it needs");
-    assert_eq!(
-        world.cluster().stored_setting(TIME_UNTIL_DEAD),
-        None,
-        "the repair must reset the setting that it has lowered"
-    );
+    assert_eq!(world.cluster().take_weakened_ranges(), [].into());
+}
+
+#[tokio::test]
+async fn finished_repair_resets_the_dead_time_that_it_has_lowered() {
+    let world = lose_n3(settled_members(4));
+    let cluster = cluster_that_can_be_watched(&world).await;
+    let operation = start(&cluster, replace_n3()).await;
+    until(&operation, |_| dead_time(&world) == "2m0s").await;
+
+    operation.wait().await.unwrap();
+
+    assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None);
 }
 
 /// The dead n3 returns before its repair has marked it. The repair stops, and restores
@@ -601,25 +618,40 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
     assert!(notes.contains(denied_statement), "{notes}");
 }
 
+/// Stops a repair that has lowered the dead time, and starts a second one with another spare.
+async fn start_second_repair_after_stopping_the_first(world: &World) -> (Cluster, Operation) {
+    let cluster = cluster_that_can_be_watched(world).await;
+    start_repair_and_assert_tables_move_before_mark(world, &cluster).await.stop().await.unwrap_err();
+
+    let second = start(&cluster, Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await;
+    until(&second, |_| !second.ledger().started.is_empty()).await;
+    (cluster, second)
+}
+
 #[tokio::test]
-async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
-    for is_undone in [false, true] {
-        let world = lose_n3(settled_members(4));
-        world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();
-        let cluster = cluster_that_can_be_watched(&world).await;
-        start_repair_and_assert_tables_move_before_mark(&world, &cluster).await.stop().await.unwrap_err();
+async fn second_repair_restores_the_dead_time_that_the_first_has_lowered() {
+    let world = lose_n3(settled_members(4));
+    world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();
+    let (cluster, second) = start_second_repair_after_stopping_the_first(&world).await;
+    assert_eq!(dead_time(&world), "2m0s");
 
-        // The first repair has stopped with `server.time_until_store_dead` lowered to two minutes. A second
-        // one uses another spare. Whether it finishes or is undone, it must restore the original 20 minutes.
-        let later = start(&cluster, Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await;
-        until(&later, |_| !later.ledger().started.is_empty()).await;
-        assert_eq!(dead_time(&world), "2m0s");
+    second.wait().await.unwrap();
 
-        let result = if is_undone { later.undo().await } else { later.wait().await };
-        result.unwrap();
-        assert_eq!(dead_time(&world), "20m0s");
-        assert!(cluster.unfinished().await.unwrap().is_empty());
-    }
+    assert_eq!(dead_time(&world), "20m0s");
+    assert!(cluster.unfinished().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn undo_of_a_second_repair_restores_the_dead_time_that_the_first_has_lowered() {
+    let world = lose_n3(settled_members(4));
+    world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();
+    let (cluster, second) = start_second_repair_after_stopping_the_first(&world).await;
+    assert_eq!(dead_time(&world), "2m0s");
+
+    second.undo().await.unwrap();
+
+    assert_eq!(dead_time(&world), "20m0s");
+    assert!(cluster.unfinished().await.unwrap().is_empty());
 }
 
 /// The "dead time" is `server.time_until_store_dead`: how long KWDB waits before it treats a node that is
@@ -649,7 +681,8 @@ async fn lowered_dead_time_of_a_stopped_repair_is_reported_until_the_undo() {
     assert!(!is_in_status().await);
 }
 
-/// While there is no range to nudge, a repair must not flood the cluster with polls.
+/// A repair requests moves only for ranges that are not moving yet. While there are none, it must not flood
+/// the cluster with polls.
 #[tokio::test]
 async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     let world = lose_n3(settled_members(5));
@@ -660,8 +693,8 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
         if *query == Query::Liveness {
             counter.fetch_add(1, Ordering::Relaxed);
         }
-        // Once fewer than 60 ranges are left on n3, the answers give each range a false learner. It then
-        // seems to be moving already, so there is nothing to nudge.
+        // Once fewer than 60 ranges are left on n3, the answers give each range a false learner (a replica
+        // that is being copied). Every range then seems to be moving already.
         if let Rows::Ranges(ranges) = &mut answer.rows
             && ranges.iter().filter(|range| range.replicas.contains(&STORE_OF_N3)).count() < 60
         {
@@ -682,10 +715,10 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     assert!(polls < most_polls_per_second * simulated_seconds, "{polls} polls in {simulated_seconds} s");
 }
 
-/// Failed copies have left learners on the dead n3. Each stays until a replicate queue handles its range, so
-/// the repair must nudge those ranges too.
+/// A learner is a replica that is still being copied. A repair normally requests no move for its range, but a
+/// copy to the dead n3 can never finish.
 #[tokio::test]
-async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
+async fn repair_requests_moves_for_ranges_with_a_learner_on_the_dead_node() {
     let world = lose_n3(settled_members(4));
     let learners = 10;
     let abandoned = world.cluster().leave_learners(STORE_OF_N3, learners);
@@ -694,7 +727,7 @@ async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
-    // KWDB's scanner comes to a few of them first.
+    // KWDB handles a few of them by itself, before the repair asks.
     let requested = abandoned.iter().filter(|range| requests.so_far().contains(range)).count();
     assert!(requested > learners / 2, "most must be requested, but only {requested} of {abandoned:?} were");
 }

@@ -1,4 +1,7 @@
-//! Time-series replicas that lack rows.
+//! Time-series replicas that lack rows, which are called "short".
+//!
+//! A `Plant` is a cluster with the spare host n9, and the time-series table `plant.meters` of `RANGES`
+//! ranges.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -93,7 +96,7 @@ pub(crate) fn create_time_series_table(world: &World) {
 /// A cluster with a time-series table, whose counts of rows a test can see and disturb.
 struct Plant {
     world: World,
-    source: Arc<RowCounter>,
+    counter: Arc<RowCounter>,
     cluster: Cluster,
 }
 
@@ -107,11 +110,11 @@ impl Plant {
         world.add_host(SimHost::numbered(9));
         create_time_series_table(&world);
 
-        let source = RowCounter::new(&world);
-        let facts = source.clone();
+        let counter = RowCounter::new(&world);
+        let facts = counter.clone();
         let builder =
             ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
-        Self { cluster: builder.build().await.unwrap(), world, source }
+        Self { cluster: builder.build().await.unwrap(), world, counter }
     }
 
     fn lose_rows(&self, node: NodeId) {
@@ -186,11 +189,13 @@ async fn cure_for_a_node_that_lacks_rows_restores_every_replica() {
         plant.lose_rows(NodeId(3));
         let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
 
-        // The cure takes n3 out. Its last comparison covers all ranges of the table `plant.meters`.
+        // The cure takes n3 out.
         let Cure::Plan(cure) = refusal.cures().remove(0) else { panic!("{:?}", refusal.cures()) };
         let proof = plant.start(cure).await.wait().await.unwrap();
         assert_eq!(plant.world.cluster().short_replicas(), []);
         assert_eq!(short_nodes(proof.warnings()), [].into());
+
+        // The cure proves its success by comparing the row counts of all ranges.
         assert!(
             proof.to_string().contains(&format!("in {RANGES} of {RANGES} time-series ranges")),
             "{proof}"
@@ -241,7 +246,7 @@ async fn plan_does_not_advise_switching_balancing_on_while_a_node_lacks_rows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn join_that_adds_replicas_is_no_cure() {
+async fn replacing_a_node_that_lacks_rows_is_refused_if_ranges_would_gain_replicas() {
     let plant = Plant::with_members(4).await;
 
     // A fifth member would let each range grow from three replicas to five.
@@ -304,7 +309,7 @@ async fn replacement_with_balancing_is_not_reported_as_the_cure() {
 /// Short replicas never block a repair, so `ShortReplicas::Ignore` has no effect on one, whether it is set
 /// before or after `gone()`.
 #[test]
-fn repair_drops_the_override() {
+fn ignoring_short_replicas_does_not_change_a_repair() {
     let repair = Change::remove(["n3"]).gone();
     assert_eq!(repair.clone().short_replicas(ShortReplicas::Ignore), repair);
     assert_eq!(Change::remove(["n3"]).short_replicas(ShortReplicas::Ignore).gone(), repair);
@@ -360,7 +365,7 @@ async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
 /// A short replica that one run has found stays in the history, even if that run crashes and the next cannot
 /// count rows.
 #[tokio::test(start_paused = true)]
-async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
+async fn history_keeps_a_loss_that_only_a_crashed_run_has_found() {
     let plant = Plant::with_members(4).await;
     plant.crash_after_marking_n4().await;
     plant.lose_rows(NodeId(2));
@@ -376,17 +381,19 @@ async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
     plant.cluster.simulate_crash().await;
 
     // The next resume cannot compare anything, so only the journal knows of the loss.
-    plant.source.set(Counting::Hangs);
+    plant.counter.set(Counting::Hangs);
     let proof = plant.resume().await.wait().await.unwrap();
     assert!(proof.to_string().contains(&format!("in 0 of {RANGES} time-series ranges")), "{proof}");
     assert!(plant.warned_in_history().await.contains(&Some(NodeId(2))));
 }
 
+/// Counting rows crashes a node whose files are damaged. So a comparison ends at the first crash, and asks no
+/// node that a range needs for its quorum.
 #[tokio::test(start_paused = true)]
 async fn count_that_crashes_a_node_costs_no_quorum() {
     let plant = Plant::with_members(5).await;
 
-    // Each of these nodes crashes when its rows are counted.
+    // Damage the files of four of the five members.
     for node in 2..=5 {
         plant.world.cluster().tear_files(NodeId(node));
     }
@@ -414,7 +421,7 @@ async fn repair_that_needs_every_member_compares_only_at_its_end() {
     // counts no rows, and advises starting n3 instead of replacing it.
     let note = plant.finding(repair(), "rows-compared").await;
     assert!(note.message.contains("start it instead if you can"), "{note}");
-    assert_eq!(plant.source.take_counts().len(), 0);
+    assert_eq!(plant.counter.take_counts().len(), 0);
 
     // The comparison at the end finds the loss on n2. The disks of n3 may still have those rows.
     let proof = plant.start(repair()).await.wait().await.unwrap();
@@ -447,15 +454,16 @@ async fn plan_of_a_repair_advises_starting_the_dead_node_if_a_member_lacks_rows(
 async fn running_repair_counts_the_rows_of_equal_replicas_only_once() {
     let plant = n3_is_dead_and_n2_lacks_rows().await;
     let plan = plan_replacement_of_dead_n3(&plant).await;
-    let _counts_of_planning = plant.source.take_counts();
+    let _counts_of_planning = plant.counter.take_counts();
 
-    // After the plan, the others lose the same rows, so no comparison can find a difference.
+    // A difference would be counted again, to confirm it. So make the replicas equal: the others lose the
+    // same rows as n2.
     plant.lose_rows(NodeId(1));
     plant.lose_rows(NodeId(4));
 
     plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
 
-    assert_eq!(plant.source.take_counts().len(), RANGES);
+    assert_eq!(plant.counter.take_counts().len(), RANGES);
 }
 
 #[tokio::test(start_paused = true)]
@@ -498,7 +506,7 @@ async fn status_counts_no_rows() {
 
     plant.cluster.status().await.unwrap();
 
-    assert_eq!(plant.source.take_counts().len(), 0);
+    assert_eq!(plant.counter.take_counts().len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -509,7 +517,7 @@ async fn scale_in_counts_rows_for_its_plan_at_its_start_and_at_its_end() {
     let empty_only = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
     plant.start(empty_only).await.wait().await.unwrap();
 
-    assert_eq!(plant.source.take_counts().len(), 3 * RANGES);
+    assert_eq!(plant.counter.take_counts().len(), 3 * RANGES);
 }
 
 #[tokio::test(start_paused = true)]
@@ -517,11 +525,11 @@ async fn removal_of_a_node_that_is_already_empty_counts_no_rows() {
     let plant = Plant::with_members(4).await;
     let empty_only = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
     plant.start(empty_only).await.wait().await.unwrap();
-    let _counts_of_emptying = plant.source.take_counts();
+    let _counts_of_emptying = plant.counter.take_counts();
 
     plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
 
-    assert_eq!(plant.source.take_counts().len(), 0, "the stop of an empty node copies nothing");
+    assert_eq!(plant.counter.take_counts().len(), 0, "the stop of an empty node copies nothing");
 }
 
 /// If there is no time to count the rows of all ranges, the plan counts a sample, and says how large it was.
@@ -530,19 +538,19 @@ async fn plan_counts_a_sample_that_covers_every_node_if_counting_is_slow() {
     let plant = Plant::with_members(5).await;
 
     // Counting the rows of each range takes two seconds.
-    plant.source.set(Counting::Takes(Duration::from_secs(2)));
+    plant.counter.set(Counting::Takes(Duration::from_secs(2)));
 
     // A plan has time for only five counts, and chooses them to cover all five nodes.
     let note = plant.finding(Change::add(["n9"]), "rows-compared").await;
     assert!(note.message.contains(&format!("in 5 of {RANGES}")), "{note}");
-    let nodes_counted = BTreeSet::from_iter(plant.source.take_counts().into_iter().flatten());
+    let nodes_counted = BTreeSet::from_iter(plant.counter.take_counts().into_iter().flatten());
     assert_eq!(nodes_counted.len(), 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn explicit_comparison_counts_every_range_even_if_counting_is_slow() {
     let plant = Plant::with_members(5).await;
-    plant.source.set(Counting::Takes(Duration::from_secs(2)));
+    plant.counter.set(Counting::Takes(Duration::from_secs(2)));
 
     // A sample would not prove that all replicas are equal.
     assert!(plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison.are_all_equal());
@@ -551,7 +559,7 @@ async fn explicit_comparison_counts_every_range_even_if_counting_is_slow() {
 #[tokio::test(start_paused = true)]
 async fn plan_of_a_repair_counts_only_one_range_if_counting_is_slow() {
     let plant = Plant::with_members(5).await;
-    plant.source.set(Counting::Takes(Duration::from_secs(2)));
+    plant.counter.set(Counting::Takes(Duration::from_secs(2)));
     plant.world.kill("n5");
     plant.world.advance(UNTIL_REPLICATED_AGAIN);
 
@@ -562,7 +570,7 @@ async fn plan_of_a_repair_counts_only_one_range_if_counting_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
+async fn loss_goes_unseen_if_rows_cannot_be_counted() {
     // Either the release cannot count the rows of a replica, or the count fails or hangs.
     for (release, counting) in
         [("V3.0.0", Counting::Works), ("V3.2.1", Counting::Fails), ("V3.2.1", Counting::Hangs)]
@@ -570,13 +578,14 @@ async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
         let plant =
             Plant::on(World::started_with(Config::release(release), StartMode::MultiReplica, 3)).await;
         plant.lose_rows(NodeId(3));
-        plant.source.set(counting);
+        plant.counter.set(counting);
 
+        // The comparison does not claim that the replicas are equal.
         let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
         assert_eq!(rows.comparison.compared, 0);
         assert!(!rows.comparison.are_all_equal());
 
-        // The loss on n3 goes unseen, so a scale-out runs.
+        // Nor has it found a loss, so a scale-out runs.
         plant.start(Change::add(["n9"]).await_balance(false)).await.wait().await.unwrap();
     }
 }
@@ -628,10 +637,10 @@ async fn comparison_does_not_call_replicas_short_while_their_node_catches_up() {
 /// Resumes a scale-in, and returns it with its events once its comparison of rows hangs.
 async fn scale_in_whose_comparison_hangs(plant: &Plant) -> (Operation, kwdb_scale::Events) {
     plant.crash_after_marking_n4().await;
-    plant.source.set(Counting::Hangs);
+    plant.counter.set(Counting::Hangs);
     let operation = plant.resume().await;
     let events = operation.events();
-    plant.source.hangs.notified().await;
+    plant.counter.hangs.notified().await;
     (operation, events)
 }
 
@@ -676,8 +685,8 @@ async fn resume_compares_only_once_no_range_drops_replicas() {
     assert!(count_shrinking().await > 0, "the resume must begin while ranges drop replicas");
 
     // The resume's first count of rows hangs, so that the test sees the cluster as the comparison begins.
-    plant.source.set(Counting::Hangs);
+    plant.counter.set(Counting::Hangs);
     plant.resume().await;
-    plant.source.hangs.notified().await;
+    plant.counter.hangs.notified().await;
     assert_eq!(count_shrinking().await, 0);
 }

@@ -80,28 +80,38 @@ async fn host_whose_stop_a_journal_records_may_rejoin_with_its_old_data_deleted(
     apply_with_consent(&cluster, Change::add(["n6"]).options(delete_old_data)).await;
 }
 
+fn cluster_with_a_sync_period_and_dead_n4(release: &str) -> Cluster {
+    let world = World::started_with(Config::release(release), StartMode::MultiReplica, 4);
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 5) };
+    world.cluster().create_table(table).unwrap();
+    world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
+    world.kill("n4");
+    world.advance(UNTIL_SEEN_DOWN);
+    Cluster::simulated(&world)
+}
+
 /// From V3.2.0, `ts.raft_log.sync_period` makes KWDB acknowledge rows before it has replicated them. A dead
 /// node may then have their only copy, so its disk is not safe to wipe.
 #[tokio::test]
-async fn sync_period_makes_a_dead_node_unsafe_to_wipe_only_from_v3_2() {
-    for release in ["V3.1.0", "V3.2.0"] {
-        let has_last_copy = release == "V3.2.0";
-        let world = World::started_with(Config::release(release), StartMode::MultiReplica, 4);
-        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 5) };
-        world.cluster().create_table(table).unwrap();
-        world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
-        world.kill("n4");
-        world.advance(UNTIL_SEEN_DOWN);
+async fn sync_period_makes_a_dead_node_unsafe_to_wipe() {
+    let cluster = cluster_with_a_sync_period_and_dead_n4("V3.2.0");
 
-        let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
+    assert!(plan.findings.iter().any(|finding| finding.check == "gone-last-copy"));
 
-        // The finding `gone-last-copy` warns of that only copy.
-        let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
-        assert_eq!(plan.findings.iter().any(|finding| finding.check == "gone-last-copy"), has_last_copy);
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    assert!(!cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes());
+}
 
-        cluster.start(plan).await.unwrap().wait().await.unwrap();
-        assert_eq!(cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes(), !has_last_copy);
-    }
+#[tokio::test]
+async fn before_v3_2_a_dead_node_is_safe_to_wipe_despite_a_sync_period() {
+    let cluster = cluster_with_a_sync_period_and_dead_n4("V3.1.0");
+
+    let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
+    assert!(!plan.findings.iter().any(|finding| finding.check == "gone-last-copy"));
+
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    assert!(cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes());
 }
 
 #[tokio::test]
