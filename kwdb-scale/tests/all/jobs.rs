@@ -86,19 +86,19 @@ async fn start_with_export_at_mark(world: &World, cluster: &Cluster, change: Cha
 }
 
 #[tokio::test]
-async fn a_drain_and_a_stop_wait_for_an_export() {
+async fn leaving_node_is_neither_drained_nor_stopped_until_an_export_has_ended() {
     for drain in [false, true] {
         let world = World::started(4);
         let cluster = Cluster::simulated(&world);
         let change = Change::remove(["n4"]).options(Options { drain, ..Options::default() });
 
-        // The export begins at the mark of n4, and does not end by itself, so the wait for it is given up.
+        // The export begins together with the decommission of n4. It does not end, so the first run gives up.
         let stopped = start_with_export_at_mark(&world, &cluster, change).await.wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
         assert!(stopped.to_string().contains("while waiting for EXPORT"), "{stopped}");
         assert!(world.cluster().gateway(&SimHost::numbered(4).address).is_ok(), "n4 still serves clients");
 
-        // The export ends two minutes into the resume.
+        // The export ends two minutes into the resume, which then finishes.
         let observation = cluster.observe().await.unwrap();
         let jobs = observation.jobs.known().unwrap();
         let job = jobs.iter().find(|job| job.hinders()).expect("the export still runs").job_id;

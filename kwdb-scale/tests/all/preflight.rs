@@ -130,19 +130,27 @@ async fn preflight_repeats_every_read_of_planning() {
     assert_eq!(not_repeated, BTreeSet::new());
 }
 
-/// Before its first step, an operation runs the plan's checks again: the preflight. Here, since planning,
-/// either n4 can no longer be stopped, or a firewall has begun to drop connections.
+/// Before its first step, an operation runs the plan's checks again: the preflight.
 #[tokio::test]
-async fn preflight_refuses_if_stopping_or_connectivity_broke_after_planning() {
-    for check in ["stop-works", "host-reach"] {
-        let (cluster, reads) = cluster_that_records_reads().await;
-        let plan = cluster.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
+async fn preflight_refuses_if_the_leaving_node_can_no_longer_be_stopped() {
+    let (cluster, reads) = cluster_that_records_reads().await;
+    let plan = cluster.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
 
-        let fault = if check == "stop-works" { &reads.stop_fails } else { &reads.firewall_drops };
-        fault.store(true, Ordering::Relaxed);
+    reads.stop_fails.store(true, Ordering::Relaxed);
+    let refused = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
 
-        let refused = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
-        assert_eq!(refused.reason(), Some(StopReason::Refused));
-        assert!(refused.evidence().iter().any(|line| line.contains(check)), "{:?}", refused.evidence());
-    }
+    assert_eq!(refused.reason(), Some(StopReason::Refused));
+    assert!(refused.evidence().iter().any(|line| line.contains("stop-works")), "{:?}", refused.evidence());
+}
+
+#[tokio::test]
+async fn preflight_refuses_if_a_firewall_has_begun_to_drop_connections() {
+    let (cluster, reads) = cluster_that_records_reads().await;
+    let plan = cluster.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
+
+    reads.firewall_drops.store(true, Ordering::Relaxed);
+    let refused = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+
+    assert_eq!(refused.reason(), Some(StopReason::Refused));
+    assert!(refused.evidence().iter().any(|line| line.contains("host-reach")), "{:?}", refused.evidence());
 }

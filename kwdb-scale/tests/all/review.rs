@@ -71,12 +71,23 @@ async fn review_of_a_repair_names_the_unfinished_operation_that_it_would_undo() 
     world.cluster().kill_node(&SimHost::numbered(2).address);
     world.advance(Duration::from_secs(1));
 
+    let repair = ReviewRequest::new(Change::replace(["n2"], ["n7"]).gone()).patience(PATIENCE);
+    let review = cluster.review(repair).await.unwrap();
+
+    assert_eq!(Vec::from_iter(review.gives_way.iter().map(|past| past.id())), [past.id()]);
+}
+
+#[tokio::test]
+async fn patient_review_of_a_repair_waits_while_the_dead_node_still_counts_as_live() {
+    let (world, cluster, _) = interrupted_removal_of_n6_with_spare_n7().await;
+    world.cluster().kill_node(&SimHost::numbered(2).address);
+    world.advance(Duration::from_secs(1));
+
     let mut waits = 0;
     let repair = ReviewRequest::new(Change::replace(["n2"], ["n7"]).gone()).patience(PATIENCE);
-    let review = cluster.review(repair.on_wait(|_| waits += 1)).await.unwrap();
+    let _review = cluster.review(repair.on_wait(|_| waits += 1)).await.unwrap();
 
     assert!(waits > 0, "the review must wait until the liveness of n2 has expired");
-    assert_eq!(Vec::from_iter(review.gives_way.iter().map(|past| past.id())), [past.id()]);
 }
 
 #[tokio::test]
@@ -214,7 +225,7 @@ async fn scale_in_warns_if_the_remaining_members_cannot_take_the_clients() {
         plan.findings.iter().find(|finding| finding.check == "connections-fit").cloned()
     };
 
-    // Three members must take 4 × 160 connections, which is up to 214 each.
+    // Three members must take 4 × 160 connections, which is up to 214 each. The default limit is 200.
     let cure = warning().await.unwrap().cure.unwrap();
     assert!(cure.contains("SET CLUSTER SETTING server.sql_connections.max_limit = 214;"), "{cure}");
     world.cluster().set_setting("server.sql_connections.max_limit", "214").unwrap();

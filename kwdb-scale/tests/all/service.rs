@@ -69,20 +69,30 @@ async fn cluster_with_wrapped_lifecycle(world: &World, implements_wrapped: bool)
     ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
 }
 
-/// `NodeLifecycle::wrapped` returns the port inside a wrapper, so that optional methods are passed on to it.
+/// The test of connectivity is an optional method of `NodeLifecycle`. A wrapper passes such methods on only
+/// if it implements `wrapped`, which returns its inner port.
 #[tokio::test]
 async fn plan_warns_of_untested_connectivity_if_a_wrapper_hides_its_inner_port() {
-    for implements_wrapped in [true, false] {
-        let world = four_members_and_empty_n5();
-        let cluster = cluster_with_wrapped_lifecycle(&world, implements_wrapped).await;
+    let implements_wrapped = false;
+    let cluster = cluster_with_wrapped_lifecycle(&four_members_and_empty_n5(), implements_wrapped).await;
 
-        let plan = cluster.plan(Change::add(["n5"])).await.unwrap();
+    let plan = cluster.plan(Change::add(["n5"])).await.unwrap();
 
-        // Without `wrapped`, the optional test of connectivity does not reach the inner port.
-        let warns =
-            plan.findings.iter().any(|it| it.check == "host-reach-untested" && it.severity == Severity::Warn);
-        assert_eq!(warns, !implements_wrapped);
-    }
+    assert!(
+        plan.findings.iter().any(|it| it.check == "host-reach-untested" && it.severity == Severity::Warn)
+    );
+}
+
+#[tokio::test]
+async fn plan_tests_connectivity_through_a_wrapper_that_exposes_its_inner_port() {
+    let implements_wrapped = true;
+    let cluster = cluster_with_wrapped_lifecycle(&four_members_and_empty_n5(), implements_wrapped).await;
+
+    let plan = cluster.plan(Change::add(["n5"])).await.unwrap();
+
+    assert!(
+        !plan.findings.iter().any(|it| it.check == "host-reach-untested" && it.severity == Severity::Warn)
+    );
 }
 
 #[tokio::test]
@@ -103,13 +113,14 @@ async fn panic_in_a_port_stops_the_operation_as_panicked() {
 }
 
 #[tokio::test]
-async fn operation_that_has_panicked_can_be_resumed_with_working_ports() {
+async fn history_names_who_has_resumed_an_operation_after_its_panic() {
     let world = four_members_and_empty_n5();
     let cluster = cluster_that_panics_when_it_stops_a_node(&world).await;
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     operation.wait().await.unwrap_err();
     let past = newest(&cluster).await;
 
+    // A new `Cluster` has working ports, so its resume finishes.
     let options = ResumeOptions::default().by("ops");
     Cluster::simulated(&world).resume_with(&past, options).await.unwrap().wait().await.unwrap();
 
@@ -270,10 +281,11 @@ impl DecommissionControl for SlowControl {
 
 #[tokio::test]
 async fn virtual_clock_waits_for_a_slow_custom_port() {
+    // `SlowControl` sleeps for 20 ms of real time before it decommissions a node.
     let slow = |ports: Ports| Ports { control: Arc::new(SlowControl(ports.control)), ..ports };
     let cluster = ClusterBuilder::simulated(&four_members_and_empty_n5()).ports(slow).build().await.unwrap();
 
-    // If virtual time ran on while the port sleeps, the mark would miss its deadline.
+    // If virtual time ran on while the port sleeps, that call would miss its deadline.
     cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
 

@@ -145,6 +145,7 @@ fn is_serving(world: &World, host: u16) -> bool {
 
 #[tokio::test]
 async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
+    // The last action is the join of n6 after that of n5, the stop of n4, or the drain of n4.
     for (change, host) in changes_with_host_of_last_action() {
         let world = four_members_and_two_empty_hosts();
         let cluster = Cluster::simulated(&world);
@@ -162,10 +163,11 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
 
 #[tokio::test]
 async fn change_that_a_stream_has_stopped_finishes_only_if_its_resume_ignores_streams() {
+    // The stream holds back the last action: the join of n6, the stop of n4, or the drain of n4.
     for (change, host) in changes_with_host_of_last_action() {
         let world = four_members_and_two_empty_hosts();
         let cluster = Cluster::simulated(&world);
-        let disabled_at = add_disabled_stream(&world);
+        add_disabled_stream(&world);
         let was_serving = is_serving(&world, host);
         start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
 
@@ -174,8 +176,23 @@ async fn change_that_a_stream_has_stopped_finishes_only_if_its_resume_ignores_st
         assert_eq!(again.reason(), Some(StopReason::Streams));
 
         let options = ResumeOptions::default().ignore_streams();
-        let report = cluster.resume_with(unfinished.past(), options).await.unwrap().wait().await.unwrap();
+        cluster.resume_with(unfinished.past(), options).await.unwrap().wait().await.unwrap();
         assert_ne!(is_serving(&world, host), was_serving, "the node must have joined or stopped now");
+    }
+}
+
+#[tokio::test]
+async fn resume_that_ignores_streams_reports_since_when_rows_may_be_missing() {
+    for (change, _) in changes_with_host_of_last_action() {
+        let world = four_members_and_two_empty_hosts();
+        let cluster = Cluster::simulated(&world);
+        let disabled_at = add_disabled_stream(&world);
+        start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
+        let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
+        cluster.resume(unfinished.past()).await.unwrap().wait().await.unwrap_err();
+
+        let options = ResumeOptions::default().ignore_streams();
+        let report = cluster.resume_with(unfinished.past(), options).await.unwrap().wait().await.unwrap();
 
         // The report says that the stream's target may lack rows since shortly before it was disabled.
         assert_eq!(

@@ -112,10 +112,9 @@ impl CertificateIssuer for SilentVault {
     }
 }
 
-/// The new host needs certificates, and their issuer does not answer. The plan fails, even on a simulated
-/// cluster, with an error that says that a later attempt may succeed.
+/// The new host needs certificates. Even a simulated cluster asks the given issuer for them.
 #[tokio::test]
-async fn simulation_asks_the_issuer_and_its_silence_is_transient() {
+async fn plan_fails_with_a_transient_error_if_the_issuer_of_certificates_is_silent() {
     let security = Security::Ca("ca".into());
     let config = Config { security: security.clone(), ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, 3);
