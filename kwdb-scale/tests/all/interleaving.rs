@@ -160,6 +160,11 @@ async fn n2_dies_during_interrupted_removal_of_n5(after: After) -> (World, Clust
     (world, cluster, past)
 }
 
+async fn assert_dead_n2_can_be_replaced(cluster: &Cluster) {
+    let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
+    cluster.start(repair).await.unwrap().wait().await.unwrap();
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn resumed_scale_in_does_not_drain_its_node_while_a_member_is_dead() {
@@ -169,6 +174,9 @@ async fn resumed_scale_in_does_not_drain_its_node_while_a_member_is_dead() {
 
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
     assert!(world.cluster().gateway(&SimHost::numbered(5).address).is_ok(), "n5 must still serve clients");
+
+    // The stopped scale-in must leave a way out.
+    assert_dead_n2_can_be_replaced(&cluster).await;
 }
 
 #[tokio::test]
@@ -180,18 +188,9 @@ async fn drained_node_stays_drained_if_a_dead_member_stops_the_resume() {
 
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
     assert!(world.cluster().gateway(&SimHost::numbered(5).address).is_err(), "n5 must serve no clients");
-}
 
-#[tokio::test]
-#[ignore = "slow"]
-async fn dead_member_that_stops_a_resume_can_be_replaced() {
-    for after in [After::Emptying, After::Drain] {
-        let (_world, cluster, past) = n2_dies_during_interrupted_removal_of_n5(after).await;
-        cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
-
-        let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
-        cluster.start(repair).await.unwrap().wait().await.unwrap();
-    }
+    // The stopped scale-in must leave a way out.
+    assert_dead_n2_can_be_replaced(&cluster).await;
 }
 
 /// The removal of a dead node is urgent, so it normally undoes a paused operation that is in its way.

@@ -129,7 +129,7 @@ async fn answer_says_if_catching_up_cannot_be_tested() {
     }
 }
 
-/// The status of ranges shows whether replicas have caught up. Each member is asked for it in one call.
+/// The status of ranges shows whether replicas have caught up. Either all reads of it fail, or only one.
 #[tokio::test]
 async fn answer_is_no_if_reading_the_status_of_ranges_fails() {
     let world = World::started(3);

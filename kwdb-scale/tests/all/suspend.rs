@@ -188,25 +188,17 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
         world.advance(until_seen_down);
         let replace = Change::replace([format!("n{dead_host}")], ["n7"]).gone();
         let plan = cluster.plan_within(replace, PATIENCE).await.unwrap();
-        cluster.start(plan).await.unwrap().wait().await.unwrap();
+        let repair = cluster.start(plan).await.unwrap();
+
+        // A repair is urgent, so not even a new request to pause holds it up.
+        assert_eq!(repair.suspend().unwrap_err().reason(), Some(ErrorReason::CannotPause));
+        repair.wait().await.unwrap();
 
         // The scale-in is undone, and n7 has taken the dead node's place.
         assert_eq!(rate_and_balance_settings(&world), before);
         assert!(cluster.unfinished().await.unwrap().is_empty());
         assert_eq!(cluster.observe().await.unwrap().members().len(), 6);
     }
-}
-
-#[tokio::test]
-async fn running_repair_cannot_be_suspended() {
-    let world = World::started(4);
-    let cluster = Cluster::simulated(&world);
-    world.kill("n4");
-    let plan = cluster.plan_within(Change::remove(["n4"]).gone(), PATIENCE).await.unwrap();
-    let repair = cluster.start(plan).await.unwrap();
-
-    assert_eq!(repair.suspend().unwrap_err().reason(), Some(ErrorReason::CannotPause));
-    repair.wait().await.unwrap();
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
