@@ -32,17 +32,17 @@ async fn wait_for_lapses(guard: &dyn LockGuard, holds: impl Fn(Result<u32, PortE
     tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
 }
 
-/// The contract suite holds the tests that every shared store must pass.
+/// The contract suite holds the tests that every shared store must pass. It writes journals and events.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
-async fn two_clusters_in_one_database_pass_the_contract_suite() {
+async fn two_clusters_keep_their_histories_in_one_database() {
     let Some(server) = Postgres::start() else { return };
 
     // Two clusters create the tables at the same time, and do not see each other's rows.
-    let suite = async |name| contract::shared_store(&server.store(name), &server.store(name)).await;
-    tokio::join!(suite("north"), suite("it's 南"));
+    let assert_contract_holds =
+        async |name| contract::shared_store(&server.store(name), &server.store(name)).await;
+    tokio::join!(assert_contract_holds("north"), assert_contract_holds("it's 南"));
 
-    // These steps use the journals and events that the suite has written.
     assert_unfinished_journal_counts_as_recent_however_old(&server).await;
     assert_old_events_were_deleted(&server);
 }
@@ -63,6 +63,8 @@ fn assert_old_events_were_deleted(server: &Postgres) {
     assert!(events <= 2 * most_per_cluster, "the two clusters have kept {events} events");
 }
 
+/// An action on a host may keep running after the process that began it has died. So the holder of the lock
+/// first extends it by the time that the action may take. A repair is too urgent to wait that long.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
@@ -70,10 +72,10 @@ async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     let dead_holder = server.store("north");
     let successor = server.store("north");
     let held = dead_holder.acquire("scale-in").await.unwrap();
-    // A holder extends its lock before an action. The extension outlasts its death.
-    held.extend(Duration::from_secs(600)).await.unwrap();
+    let time_for_the_action = Duration::from_secs(600);
+    held.extend(time_for_the_action).await.unwrap();
 
-    // Let the lease expire as if its holder had died. The next renewal is seconds away.
+    // A live holder renews its lock every few seconds. Simulate its death by expiring the last renewal.
     server.sql("UPDATE kwscale_lock SET renewed_until = now()");
     assert_eq!(successor.holder().await.unwrap(), None);
 
@@ -93,9 +95,10 @@ async fn assert_former_holder_is_locked_out(store: &PostgresStore, held: &dyn Lo
     assert_eq!(held.extend(Duration::from_secs(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
 }
 
+/// The lock is a lease, which expires unless its holder keeps renewing it in the database.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "starts PostgreSQL"]
-async fn append_and_lease_outlast_an_outage() {
+async fn the_holder_of_the_lock_continues_after_an_outage_unless_a_record_was_lost() {
     let Some(server) = Postgres::start() else { return };
     let store = server.store("north");
     let held = store.acquire("scale-in").await.unwrap();
@@ -234,16 +237,16 @@ async fn call_on_a_connection_that_hangs_is_repeated_on_a_new_one() {
     }
 }
 
-/// A read-only session, a locked table and a standby can each mean a wrong configuration or a failover. A
-/// process that holds the lock has already written to the database, so for it they mean a failover, which is
-/// worth a retry.
+/// A read-only session, a locked table and a standby can each mean a wrong configuration or a failover. The
+/// holder of the lock has already written to the database, so its configuration is right and a retry may
+/// help.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     let Some(server) = Postgres::start() else { return };
     let holder = server.store("north");
     let held = holder.acquire("scale-in").await.unwrap();
-    // From its next restart, the server allows a prepared transaction.
+    // The second case below needs `PREPARE TRANSACTION`, which PostgreSQL disables by default.
     server.configure("max_prepared_transactions = 1");
 
     // Sessions are read-only.
@@ -319,21 +322,22 @@ async fn description_names_the_schema_that_holds_the_lock() {
     let public = format!(r#"{}, database kwscale, schema public, name "north""#, server.address());
     assert_eq!(location("north").await, public);
 
-    // The role's own schema now comes first, but has no tables.
+    // PostgreSQL searches a role's own schema before `public`, but the tables are still in `public`.
     server.sql("CREATE SCHEMA AUTHORIZATION kwscale");
     assert_eq!(location("north").await, public);
 
-    // Without the old tables, the store creates new ones in the role's schema. The name keeps its case.
+    // Without the old tables, the store creates new ones in the role's schema.
     server.sql("DROP SCHEMA public CASCADE");
-    assert!(location("North").await.ends_with(r#"schema kwscale, name "North""#));
+    assert!(location("North").await.ends_with(r#"schema kwscale, name "North""#), "the name keeps its case");
 }
+
+const NON_ASCII: &str = "é数🦀";
 
 /// LATIN1 and EUC_CN lack some characters. In such a database the shared store warns, and writes `é` as the
 /// JSON escape `\u00e9`, so that nothing is lost.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn database_in_another_encoding_holds_every_character() {
-    const TEXT: &str = "é数🦀";
     let Some(server) = Postgres::start() else { return };
     assert_eq!(server.store("north").describe().await.unwrap().warning, None, "this database is in UTF8");
 
@@ -342,27 +346,34 @@ async fn database_in_another_encoding_holds_every_character() {
             .sql(&format!("CREATE DATABASE {encoding} OWNER kwscale ENCODING {encoding} TEMPLATE template0"));
         let store = server.builder("north").database(encoding.to_lowercase()).without_tls().build().unwrap();
         assert!(store.describe().await.unwrap().warning.unwrap().contains(encoding));
-        let _held = store.acquire(TEXT).await.unwrap();
 
-        let journal = store.open("1").await.unwrap();
-        // The backslash must not merge with the escape that follows it.
-        let done =
-            JournalRecord { record: Record::StepDone { step: 0, note: format!("\\{TEXT}") }, ..record(1) };
-        journal.append(&done).await.unwrap();
-        journal.append(&done).await.expect("an append may be repeated");
-        assert_eq!(journal.records().await.unwrap(), [done]);
-
-        store.append_events(&[format!("\"{TEXT}\"")]).await.unwrap();
-        let from_the_start = 0;
-        let events = store.events(from_the_start).await.unwrap();
-        let (_number, stored_line) = &events[0];
-        assert_eq!(stored_line, r#""\u00e9\u6570\ud83e\udd80""#);
+        let _held = store.acquire(NON_ASCII).await.unwrap();
+        assert_journal_record_is_read_back_unchanged(&store).await;
+        assert_event_is_stored_with_escapes(&store).await;
     }
+}
+
+async fn assert_journal_record_is_read_back_unchanged(store: &PostgresStore) {
+    let journal = store.open("1").await.unwrap();
+    // The backslash must not merge with the escape that follows it.
+    let done =
+        JournalRecord { record: Record::StepDone { step: 0, note: format!("\\{NON_ASCII}") }, ..record(1) };
+    journal.append(&done).await.unwrap();
+    journal.append(&done).await.expect("an append may be repeated");
+    assert_eq!(journal.records().await.unwrap(), [done]);
+}
+
+async fn assert_event_is_stored_with_escapes(store: &PostgresStore) {
+    store.append_events(&[format!("\"{NON_ASCII}\"")]).await.unwrap();
+    let from_the_start = 0;
+    let events = store.events(from_the_start).await.unwrap();
+    let (_number, stored_line) = &events[0];
+    assert_eq!(stored_line, r#""\u00e9\u6570\ud83e\udd80""#);
 }
 
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
-async fn rotated_password_is_read_again_and_the_old_one_is_not_repeated() {
+async fn after_a_password_change_logins_back_off_until_the_password_file_is_updated() {
     let Some(server) = Postgres::start() else { return };
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, PASSWORD).unwrap();
@@ -373,6 +384,8 @@ async fn rotated_password_is_read_again_and_the_old_one_is_not_repeated() {
     // The restart closes the connection, so the store must log in again.
     server.sql("ALTER ROLE kwscale PASSWORD 'new'");
     restart(&server);
+
+    // For 5 s after a rejection, the store fails calls without sending the same password again.
     let calls = 10;
     for _ in 0..calls {
         assert_eq!(store.list().await.unwrap_err().kind(), PortErrorKind::Authentication);
