@@ -126,10 +126,7 @@ async fn dropping_the_source_ends_its_session() {
 async fn an_idle_connection_is_closed() {
     let node = healthy_node().await;
     let source = source(&node.address);
-
-    // A task looks every 120 s, and closes a connection that was not used since its last look. So pauses of
-    // 100 s never close it, and one of over 240 s always does.
-    for (idle_seconds, connections_so_far) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
+    let connections_after_pause = async |idle_seconds| {
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
 
         tokio::time::pause();
@@ -137,8 +134,18 @@ async fn an_idle_connection_is_closed() {
         tokio::time::resume();
 
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
-        assert_eq!(node.connections(), connections_so_far);
+        node.connections()
+    };
+
+    // Every 120 s, a task closes the connections that were not used since its previous run.
+    for _ in 0..3 {
+        assert_eq!(connections_after_pause(100).await, 1, "short pauses do not add up");
     }
+    assert_eq!(
+        connections_after_pause(250).await,
+        2,
+        "this pause spans two runs, so a new connection is needed"
+    );
 }
 
 #[tokio::test]
@@ -242,10 +249,10 @@ async fn login_errors_map_to_the_right_error_kind() {
     }
 }
 
-async fn node_with_connection_limit(free_connections: usize, ranges: u32) -> Fake {
+async fn node_with_connection_limit_and_ranges(max_connections: usize, ranges: u32) -> Fake {
     Fake::start(move |connection_number, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
-        if connection_number > free_connections {
+        if connection_number > max_connections {
             talk.startup().await?;
             return talk.send(&error("XXUUU", "too many clients already")).await;
         }
@@ -269,20 +276,20 @@ async fn node_with_connection_limit(free_connections: usize, ranges: u32) -> Fak
     .await
 }
 
-/// `Query::Touch` asks for the leaseholders of many ranges. For 32 ranges it tries to open eight more
-/// connections, and must still answer if the node refuses most of them.
+/// `Query::Touch` asks for the leaseholders of ranges. For 32 ranges, the source tries to open eight extra
+/// connections.
 #[tokio::test]
-async fn touches_make_do_with_the_connections_that_a_node_accepts() {
+async fn leaseholders_of_all_ranges_are_fetched_even_if_extra_connections_are_refused() {
     const RANGES: u32 = 32;
-    const FREE_CONNECTIONS: usize = 3;
+    const MAX_CONNECTIONS: usize = 3;
 
-    let node = node_with_connection_limit(FREE_CONNECTIONS, RANGES).await;
+    let node = node_with_connection_limit_and_ranges(MAX_CONNECTIONS, RANGES).await;
 
     let touch = Query::Touch { stores: vec![StoreId(4)], ranges: Vec::new(), limit: RANGES };
     let answer = source(&node.address).fetch(&node.address, &touch).await.unwrap();
     let Rows::Leases(leases) = answer.rows else { panic!("{answer:?}") };
     assert_eq!(leases.len(), RANGES as usize);
-    assert!(node.connections() > FREE_CONNECTIONS, "the node must have refused some");
+    assert!(node.connections() > MAX_CONNECTIONS, "the node must have refused some");
 }
 
 async fn node_that_never_answers_a_login() -> Fake {
@@ -586,13 +593,14 @@ async fn gateways_that_are_down_or_draining_are_skipped() {
     let dead = closed_port().await;
     let draining = draining_node().await;
     let alive = healthy_node().await;
+    // This gateway would fail the call, but the first answer ends the search before its turn.
     let refusing = node_that_rejects_the_password().await;
     let source = source(&dead);
     let gateways = [dead.clone(), draining.address.clone(), alive.address.clone(), refusing.address.clone()];
 
     let answer = source.fetch_any(&gateways, &Query::Cluster).await.unwrap();
 
-    assert_eq!(answer.gateway, alive.address, "the first answer ends the search");
+    assert_eq!(answer.gateway, alive.address);
 }
 
 #[tokio::test]

@@ -234,15 +234,28 @@ async fn the_expected_server_name_can_be_overridden() {
     let ca = Ca::new();
     // The certificate is for `n1.example`, but the client connects to an IP address.
     let node = tls_node(&ca, &["n1.example"]).await;
-    let secure = || Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
+    let secure = Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
 
-    query_as_alice(&node.address, secure().server_name("n1.example")).await.unwrap();
+    query_as_alice(&node.address, secure.server_name("n1.example")).await.unwrap();
+}
 
-    // A name for one address wins over the general one, and applies to no other address.
-    let by_address = secure().server_name("wrong.example").server_name_of(node.address.clone(), "n1.example");
+#[tokio::test]
+async fn a_server_name_for_one_address_wins_over_the_general_one() {
+    let ca = Ca::new();
+    let node = tls_node(&ca, &["n1.example"]).await;
+    let secure = Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
+
+    let by_address = secure.server_name("wrong.example").server_name_of(node.address.clone(), "n1.example");
     query_as_alice(&node.address, by_address).await.unwrap();
+}
 
-    let for_another_address = secure().server_name_of(Address::new("127.0.0.1:1"), "n1.example");
+#[tokio::test]
+async fn a_server_name_for_one_address_does_not_apply_to_another() {
+    let ca = Ca::new();
+    let node = tls_node(&ca, &["n1.example"]).await;
+    let secure = Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
+
+    let for_another_address = secure.server_name_of(Address::new("127.0.0.1:1"), "n1.example");
     assert_eq!(
         query_as_alice(&node.address, for_another_address).await.unwrap_err().kind(),
         PortErrorKind::Tls
