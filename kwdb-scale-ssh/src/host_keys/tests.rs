@@ -62,7 +62,7 @@ fn strict_policy_accepts_only_the_listed_key() {
 /// `node_verifier` checks the host `node.example.com` on port 2222. As in OpenSSH, an entry without the port
 /// is trusted there too.
 #[test]
-fn an_entry_without_the_port_does_not_make_another_key_count_as_changed() {
+fn a_key_that_differs_from_an_entry_without_the_port_is_unknown_rather_than_changed() {
     let key = random_key();
     let other = random_key();
     let (file, policy) = strict_policy_with_file(&format!("node.example.com {}\n", public_text(&key)));
@@ -70,16 +70,15 @@ fn an_entry_without_the_port_does_not_make_another_key_count_as_changed() {
 
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
 
-    // The key counts as unknown. That error names the host and all files of the policy, to which
-    // `strict_policy_with_file` adds a missing one.
-    let named = ["'[node.example.com]:2222'", file.path().to_str().unwrap(), "/nonexistent/known_hosts"];
+    // The error for an unknown key names the host and every file that was searched.
+    let other_file_of_the_policy = "/nonexistent/known_hosts";
+    let named = ["'[node.example.com]:2222'", file.path().to_str().unwrap(), other_file_of_the_policy];
     assert!(named.iter().all(|n| error.to_string().contains(n)), "{error}");
 }
 
-/// The first file of a policy is the user's own, to which a new key would be added. If that is `/dev/null`,
-/// keys in other files still work, and the error for an unknown key advises a real file.
+/// The first file of a policy is the user's own, to which a new key would be added.
 #[test]
-fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
+fn an_unknown_key_is_rejected_with_advice_if_the_users_file_is_dev_null() {
     let key = random_key();
     let (global, _) = strict_policy_with_file(&format!("node.example.com {}\n", public_text(&key)));
 
@@ -91,14 +90,21 @@ fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
             hashed: false,
         },
     ] {
-        node_verifier(&policy).check(&bare_key(&key)).unwrap();
+        node_verifier(&policy).check(&bare_key(&key)).expect("a key in the global file still works");
+
         let error = node_verifier(&policy).check(&bare_key(&random_key())).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains("'UserKnownHostsFile ~/.ssh/known_hosts'"), "{error}");
     }
+}
 
-    // `GlobalKnownHostsFile /dev/null` does no harm.
-    let policy = HostKeyPolicy::Strict { files: vec![global.path().into(), "/dev/null".into()] };
+#[test]
+fn no_other_file_is_advised_if_only_the_global_file_is_dev_null() {
+    let (users_file, _) =
+        strict_policy_with_file(&format!("node.example.com {}\n", public_text(&random_key())));
+    let global_file = "/dev/null";
+    let policy = HostKeyPolicy::Strict { files: vec![users_file.path().into(), global_file.into()] };
+
     let error = node_verifier(&policy).check(&bare_key(&random_key())).unwrap_err();
     assert!(!error.to_string().contains("UserKnownHostsFile"), "{error}");
 }
@@ -303,14 +309,18 @@ fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
     assert!(names.iter().all(|name| name.starts_with(hash_prefix)), "{text}");
     assert!(!text.contains("example"), "{text}");
 
-    // OpenSSH finds each of the hashed names.
+    assert_ssh_keygen_finds_in_order(&file, &["[node.example.com]:2222", "10.0.0.1", "::1"]);
+}
+
+fn assert_ssh_keygen_finds_in_order(file: &std::path::Path, names: &[&str]) {
     if !has_ssh_keygen() {
         return;
     }
 
-    for (name, line) in [("[node.example.com]:2222", 1), ("10.0.0.1", 2), ("::1", 3)] {
+    let text = std::fs::read_to_string(file).unwrap();
+    for (line, &name) in (1..).zip(names) {
         let found =
-            std::process::Command::new("ssh-keygen").args(["-F", name, "-f"]).arg(&file).output().unwrap();
+            std::process::Command::new("ssh-keygen").args(["-F", name, "-f"]).arg(file).output().unwrap();
         let found = String::from_utf8(found.stdout).unwrap();
         assert!(found.contains(&format!("found: line {line}")), "{name}: {found}");
         assert!(found.contains(text.lines().nth(line - 1).unwrap()), "{name}: {found}");
@@ -330,7 +340,7 @@ fn types_of_known_host_keys_are_requested_first() {
         "{algorithms:?}"
     );
     assert_eq!(algorithms.len(), ALGORITHMS.len(), "the others are still offered");
-    assert!(!node_verifier(&policy).has_known_ca());
+    assert!(!node_verifier(&policy).has_known_ca(), "without a CA, no certificate type is requested");
 }
 
 const DAY: u64 = 86_400;
@@ -381,15 +391,19 @@ impl Cert {
     }
 }
 
+fn verifier_that_trusts_ca(authority: &PrivateKey) -> (tempfile::NamedTempFile, HostCheck) {
+    let (file, policy) = strict_policy_with_file(&format!(
+        "@cert-authority *.example.com,[*.example.com]:* {}\n",
+        public_text(authority)
+    ));
+    (file, node_verifier(&policy))
+}
+
 #[test]
-fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
+fn a_valid_certificate_from_a_known_ca_is_accepted() {
     let authority = random_key();
     let key = random_key();
-    let (_file, policy) = strict_policy_with_file(&format!(
-        "@cert-authority *.example.com,[*.example.com]:* {}\n",
-        public_text(&authority)
-    ));
-    let verifier = node_verifier(&policy);
+    let (_file, verifier) = verifier_that_trusts_ca(&authority);
     assert!(verifier.has_known_ca());
 
     // The default is a host certificate for `node.example.com`, valid from yesterday until tomorrow.
@@ -397,8 +411,15 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
     verifier
         .check(&Cert { principals: vec!["x", "node.example.com"], ..Cert::default() }.sign(&authority, &key))
         .unwrap();
+}
 
-    // A principal must be exactly the host's name in lower case, or the certificate "is not for" that host.
+#[test]
+fn an_invalid_certificate_from_a_known_ca_is_rejected() {
+    let authority = random_key();
+    let key = random_key();
+    let (_file, verifier) = verifier_that_trusts_ca(&authority);
+
+    // The default certificate is valid. A principal must be exactly `node.example.com`. Days count from now.
     let wrong_host = "is not for";
     let invalid_certificates = [
         (Cert { kind: CertType::User, ..Cert::default() }, "not a host certificate"),
@@ -415,8 +436,13 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(expected), "{error}");
     }
+}
 
-    // The CA's own key is not accepted as a host key.
+#[test]
+fn the_key_of_a_known_ca_is_rejected_as_a_host_key() {
+    let authority = random_key();
+    let (_file, verifier) = verifier_that_trusts_ca(&authority);
+
     assert!(verifier.check(&bare_key(&authority)).is_err());
 }
 
@@ -474,16 +500,22 @@ fn a_revoked_certificate_revokes_its_key() {
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:3 revokes", file.path().display())), "{error}");
     }
+}
 
-    // Also rejected: a certificate that the key signed as a CA.
+#[test]
+fn a_ca_is_not_trusted_if_a_certificate_of_its_own_key_is_revoked() {
+    let authority = random_key();
+    let certificate_of_authority = Cert::default().sign(&random_key(), &authority);
+    let revoked = certificate_of_authority.certificate().unwrap().to_openssh().unwrap();
     let (_file, policy) = strict_policy_with_file(&format!(
         "\
 @cert-authority * {}
-@revoked {host} {revoked}
+@revoked [node.example.com]:2222 {revoked}
 ",
-        public_text(&key)
+        public_text(&authority)
     ));
-    let error = node_verifier(&policy).check(&Cert::default().sign(&key, &random_key())).unwrap_err();
+
+    let error = node_verifier(&policy).check(&Cert::default().sign(&authority, &random_key())).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
 }
 

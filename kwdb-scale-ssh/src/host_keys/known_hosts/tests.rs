@@ -119,7 +119,13 @@ fn a_certificate_on_a_plain_line_does_not_match_its_own_key() {
 
     // The host has an entry that does not match, so its key counts as changed.
     assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Changed(at_line(1)));
-    // The client prefers the key types of a host's entries, but this entry adds none.
+}
+
+/// The client asks a host first for the key types that known_hosts lists for it.
+#[test]
+fn a_certificate_on_a_plain_line_adds_no_preferred_key_type() {
+    let text = format!("h {CERT_OF_KEY}\n");
+
     assert_eq!(entries_for(&text, "h").algorithms().count(), 0);
 }
 
