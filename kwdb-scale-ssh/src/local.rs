@@ -68,14 +68,20 @@ mod tests {
     }
 
     #[test]
-    fn text_is_decoded_and_an_error_does_not_show_its_bytes() {
+    fn a_utf8_file_is_read_as_text() {
         let dir = tempfile::tempdir().unwrap();
 
         let text = dir.path().join("text");
         std::fs::write(&text, "a\n").unwrap();
         assert_eq!(read_text(&text).unwrap(), "a\n");
+    }
 
-        // This is not UTF-8. A plain `FromUtf8Error` would list the bytes as decimal numbers.
+    #[test]
+    fn the_error_for_invalid_utf8_does_not_show_the_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = dir.path().join("text");
+
+        // A plain `FromUtf8Error` would list the bytes as decimal numbers.
         std::fs::write(&text, b"secret\xff").unwrap();
         let error = format!("{:?}", read_text(&text).unwrap_err());
         let first_byte_in_decimal = b's'.to_string();

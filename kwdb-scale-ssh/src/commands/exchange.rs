@@ -638,6 +638,7 @@ sudo -n true' as root on db1.
 
     #[test]
     fn blank_or_confidential_output_is_never_quoted() {
+        // In `quoted_line`, sudo's prompt is `mark-password:` and the password is `hunter2`.
         let only_the_prompt = "mark-password:";
         let shows_the_password = "sudo: hunter2 is wrong\n";
         let only_the_command = "sh -c x";

@@ -212,6 +212,11 @@ mod tests {
         (listener, queued)
     }
 
+    async fn closed_address() -> std::net::SocketAddr {
+        let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        gone.local_addr().unwrap()
+    }
+
     #[tokio::test]
     async fn an_unresponsive_address_does_not_block_the_next_one() {
         let any = "127.0.0.1:0".parse().unwrap();
@@ -221,14 +226,16 @@ mod tests {
 
         let open = TcpListener::bind(any).await.unwrap();
         let good = open.local_addr().unwrap();
-        let refused = {
-            let gone = TcpListener::bind(any).await.unwrap();
-            gone.local_addr().unwrap()
-        };
+        let refused = closed_address().await;
 
         let connecting = connect([silent, refused, silent, good]);
         let stream = timeout(Duration::from_secs(20), connecting).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
+    }
+
+    #[tokio::test]
+    async fn connecting_fails_if_the_only_address_refuses() {
+        let refused = closed_address().await;
 
         assert_eq!(connect([refused]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     }

@@ -183,12 +183,13 @@ mod tests {
     use crate::HostKeyPolicy;
 
     const ALL_HOSTS: [u8; 5] = [0, 1, 2, 3, 4];
+    const ALL_HOSTS_ACCEPT: &[u8] = &ALL_HOSTS;
     const NO_HOST_ACCEPTS: &[u8] = &[];
     const REJECTIONS_UNTIL_SUSPENDED: usize = 2;
 
     /// Asks five hosts twice each, at once and through a new transport. Returns the number of attempts that
     /// they see.
-    async fn passwords_sent_in_two_rounds(password: &str, accepting: &[u8]) -> usize {
+    async fn times_sent(password: &str, accepting: &[u8]) -> usize {
         let host = |number: u8| {
             SshHost::new(format!("db{number}"), "ops", HostKeyPolicy::Strict { files: Vec::new() })
         };
@@ -210,20 +211,20 @@ mod tests {
         attempts.join_all().await.into_iter().flatten().count()
     }
 
-    /// Each call tries a password twice on each of five hosts, of which the listed ones accept it. It returns
-    /// how many of these ten attempts were really sent.
+    /// `times_sent` tries a password twice on each of five hosts, and counts the attempts that are not held
+    /// back.
     #[tokio::test(start_paused = true)]
     async fn two_rejections_suspend_only_that_password_and_only_for_a_while() {
-        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
-        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 0, "it is suspended");
+        assert_eq!(times_sent("wrong password", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
+        assert_eq!(times_sent("wrong password", NO_HOST_ACCEPTS).await, 0, "it is suspended");
 
-        assert_eq!(passwords_sent_in_two_rounds("corrected", &ALL_HOSTS).await, 2 * ALL_HOSTS.len());
+        assert_eq!(times_sent("corrected password", ALL_HOSTS_ACCEPT).await, 2 * ALL_HOSTS.len());
 
         sleep(SUSPENSION).await;
-        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
+        assert_eq!(times_sent("wrong password", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
     }
 
-    /// Each call tries the password twice on each of five hosts. Rejections are remembered between calls.
+    /// `times_sent` tries a password twice on each of five hosts. Rejections are remembered between calls.
     #[tokio::test(start_paused = true)]
     async fn hosts_that_accept_a_password_keep_getting_it() {
         let accepting_hosts = [1, 4];
@@ -231,24 +232,18 @@ mod tests {
         let rejecting_hosts = ALL_HOSTS.len() - accepting_hosts.len();
 
         // Each of the other hosts rejects the password once, and is not asked again.
-        assert_eq!(
-            passwords_sent_in_two_rounds("local", &accepting_hosts).await,
-            rejecting_hosts + accepted_attempts
-        );
-        assert_eq!(passwords_sent_in_two_rounds("local", &accepting_hosts).await, accepted_attempts);
+        assert_eq!(times_sent("local password", &accepting_hosts).await, rejecting_hosts + accepted_attempts);
+        assert_eq!(times_sent("local password", &accepting_hosts).await, accepted_attempts);
     }
 
     /// Five hosts accept the password. Then it is changed on all of them, and each is asked twice more. Only
     /// two of those ten attempts may send the old password, or the account could be locked.
     #[tokio::test(start_paused = true)]
     async fn password_that_is_changed_later_fails_only_twice() {
-        passwords_sent_in_two_rounds("rotated", &ALL_HOSTS).await;
-        // For this long after an acceptance, all hosts would get the password at once.
+        times_sent("rotated password", ALL_HOSTS_ACCEPT).await;
+        // A password that was just accepted goes to all hosts at once. Wait until it goes to one at a time.
         sleep(TRUSTED_FOR).await;
 
-        assert_eq!(
-            passwords_sent_in_two_rounds("rotated", NO_HOST_ACCEPTS).await,
-            REJECTIONS_UNTIL_SUSPENDED
-        );
+        assert_eq!(times_sent("rotated password", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
     }
 }

@@ -631,6 +631,7 @@ controlpath {values}"
 
     #[test]
     fn the_token_k_is_the_host_key_alias_or_else_the_name_of_the_host() {
+        // `expanded` works on a host with this name.
         let name_of_the_host = "N";
 
         assert_eq!(expanded("%k", Some("alias")).unwrap(), "alias");
@@ -652,30 +653,46 @@ controlpath {values}"
         }
     }
 
-    #[test]
-    fn openssh_defaults_apply_without_ssh_and_ssh_config() {
+    fn home_with_default_key() -> tempfile::TempDir {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join(".ssh")).unwrap();
+        std::fs::write(home.path().join(".ssh/id_ed25519"), "").unwrap();
+        home
+    }
+
+    fn default_host(
+        destination: &str,
+        current_user: Option<&str>,
+        home: &Path,
+    ) -> Result<SshHost, PortError> {
+        let text = default_settings_text(&Target::parse(destination).unwrap(), current_user);
+        Settings::parse(&text).host(destination, Some(home))
+    }
+
+    #[test]
+    fn openssh_defaults_apply_without_ssh_and_ssh_config() {
+        let home = home_with_default_key();
         let id = home.path().join(".ssh/id_ed25519");
-        std::fs::write(&id, "").unwrap();
-        let host = |text, current_user| {
-            let text = default_settings_text(&Target::parse(text).unwrap(), current_user);
-            // "h" is the name by which errors refer to the host.
-            Settings::parse(&text).host("h", Some(home.path()))
-        };
 
         let current_user = Some("me");
-        let found = host("ops@db:2222", current_user).unwrap();
+        let found = default_host("ops@db:2222", current_user, home.path()).unwrap();
         assert_eq!((found.address.as_str(), found.user.as_str(), found.port), ("db", "ops", 2222));
         let known = home.path().join(".ssh/known_hosts");
         let files = vec![known, "/etc/ssh/ssh_known_hosts".into()];
         assert_eq!(found.host_keys, HostKeyPolicy::Strict { files });
         assert_eq!(found.logins.last(), Some(&KeyFile::new(&id).into()));
+    }
 
-        assert_eq!(host("db", current_user).unwrap().user, "me");
+    #[test]
+    fn a_destination_without_a_user_needs_the_current_user() {
+        let home = home_with_default_key();
+
+        let current_user = Some("me");
+        assert_eq!(default_host("db", current_user, home.path()).unwrap().user, "me");
+
         let no_current_user = None;
-        let error = host("db", no_current_user).unwrap_err().to_string();
-        assert!(error.contains("write USER@h"), "{error}");
+        let error = default_host("db", no_current_user, home.path()).unwrap_err().to_string();
+        assert!(error.contains("write USER@db"), "{error}");
     }
 
     /// If `ssh` is not installed, built-in defaults take the place of its settings. `is_absent` allows that

@@ -72,7 +72,7 @@ fn split_output(output: &Output) -> (WrapperStatus, String, String) {
 }
 
 #[test]
-fn the_command_becomes_the_process_of_the_login_shell() {
+fn the_command_runs_in_the_same_process_as_the_login_shell() {
     for shell in shells() {
         // The command prints its process id, and kills itself with signal 9.
         let kills_itself = wrapped_line(&["sh", "-c", "echo $$; kill -9 $$"]);
@@ -81,9 +81,9 @@ fn the_command_becomes_the_process_of_the_login_shell() {
 
         // The login shell dies of the signal only if it is the same process as the command.
         assert_eq!(output.status.signal(), Some(9), "{shell}: {output:?}");
-        let (status, out, err) = split_output(&output);
+        let (start_line, out, err) = split_output(&output);
         let pid = out.trim().parse().unwrap();
-        assert_eq!(status, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
+        assert_eq!(start_line, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
         assert_eq!(err, "", "{shell}");
     }
 }
@@ -256,16 +256,17 @@ exec setsid -w "$@"
 }
 
 #[test]
-fn missing_programs_and_invalid_program_names_are_reported() {
+fn a_program_that_is_missing_or_not_executable_is_reported() {
     for shell in shells() {
-        // Each of these is missing or is no executable file.
         for program in ["kwdb-scale-no-such-program", "/nonexistent/x", "/", "/etc/passwd", "a*"] {
             let output = run_in_login_shell(shell, &wrapped_line(&[program, "x"]));
             assert_eq!(split_output(&output).0, WrapperStatus::NoProgram, "{shell} {program}");
         }
     }
+}
 
-    // These are rejected before any shell runs.
+#[test]
+fn a_program_name_that_is_empty_or_an_option_is_rejected() {
     for argv in [&[][..], &[""], &["-c"]] {
         let line = try_wrap(&Privilege::AsIs, &words(argv), &BTreeMap::new());
         assert!(line.is_err(), "{argv:?}");
@@ -305,10 +306,13 @@ fn invalid_or_reserved_variable_names_are_rejected() {
     // These names are invalid, or belong to the shell or the wrapper.
     for name in ["A B", "UID", "PPID", "OPTIND", "_", "BASH_VERSINFO", "_kwdb_g"] {
         let env = [(name.to_owned(), "5".to_owned())].into();
-        let error = try_wrap(&Privilege::AsIs, &words(&["env"]), &env);
-        let error = error.unwrap_err().to_string();
+
+        let ordinary = try_wrap(&Privilege::AsIs, &words(&["env"]), &env);
+        let detached = spawn("MARK", &Privilege::AsIs, &words(&["env"]), &env, "/dev/null");
+
+        let error = ordinary.unwrap_err().to_string();
         assert!(error.contains(&format!("'{name}'")), "{error}");
-        assert!(spawn("MARK", &Privilege::AsIs, &words(&["env"]), &env, "/dev/null").is_err(), "{name}");
+        assert!(detached.is_err(), "{name}");
     }
 }
 
@@ -351,10 +355,11 @@ fn assert_has_variable(shell: &str, out: &str, name: &str, value: &str) {
     assert!(out.lines().any(|line| line == wanted), "{shell}: {wanted} in {out}");
 }
 
+/// The login has set each of `ONE_LETTER_NAMES` to "the login's". A careless wrapper would overwrite them
+/// with variables of its own.
 #[test]
 fn the_command_sees_the_variables_of_the_login_but_not_those_of_the_wrapper() {
     on_each_sh(|shell, select_sh| {
-        // The login sets each of `ONE_LETTER_NAMES`, which a careless wrapper might overwrite.
         let outputs = [
             output_of_command(shell, select_sh, &["env"], NO_VARIABLES),
             output_of_command(shell, select_sh, &["sh", "-c", "env"], NO_VARIABLES),
@@ -381,7 +386,8 @@ fn variables_of_a_caller() -> BTreeMap<String, String> {
 
 #[test]
 fn the_variables_of_the_caller_override_those_of_the_login() {
-    // The login sets most of these too. A shell would act on the others, such as `PS4` and `BASH_ENV`.
+    // The caller sets `ONE_LETTER_NAMES` to other values than the login. It also sets variables that could
+    // disturb a shell, such as `PS4` and `BASH_ENV`.
     let env = variables_of_a_caller();
 
     on_each_sh(|shell, select_sh| {
@@ -412,7 +418,7 @@ fn variables_with_path(dir: &Path) -> BTreeMap<String, String> {
 #[test]
 fn ifs_pwd_and_path_reach_the_command_without_breaking_the_wrapper() {
     let empty_dir = tempfile::tempdir().unwrap();
-    // These also have a `PWD` that does not exist, and an `IFS` that would split the start line.
+    // `PATH` has no programs, `PWD` does not exist, and `IFS` holds characters of the start line.
     let env = variables_with_path(empty_dir.path());
 
     on_each_sh(|shell, select_sh| {
@@ -436,6 +442,7 @@ fn the_program_is_looked_up_only_on_the_path_of_the_caller() {
     let env = variables_with_path(dir.path());
 
     on_each_sh(|shell, select_sh| {
+        // `renamed-env` is found, and proves it by printing the variables.
         let out = output_of_command(shell, select_sh, &["renamed-env"], &env);
         for (name, value) in &env {
             assert_has_variable(shell, &out, name, value);
@@ -490,14 +497,15 @@ fn output_markers_are_unique_and_need_no_quoting() {
     assert_eq!(quote::quote(&a), a);
 }
 
-/// Every mark is the fixed prefix `MARK`, followed by random digits.
+/// A real mark is the prefix `kwdb-scale-`, followed by random digits.
 #[test]
 fn a_start_line_is_recognized_wherever_it_is_cut_after_the_prefix() {
     let mark = mark();
     let long_pid = 4_194_304;
     let start = format!("{mark} start {long_pid} {long_pid}");
 
-    for length in MARK.len()..=start.len() {
+    let prefix_length = MARK.len();
+    for length in prefix_length..=start.len() {
         let cut = &start[..length];
         assert!(ends_in_partial_start_line(format!("motd\nno newline {cut}").as_bytes(), &mark), "{cut}");
     }
