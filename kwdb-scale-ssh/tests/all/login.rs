@@ -103,7 +103,7 @@ async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
 /// The server authorizes only the key in the file `id`.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_failed_login_with_a_key_file_gives_its_cause() {
+async fn a_bad_key_file_is_explained_unless_the_next_key_works() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let stranger = key(sshd.dir.path(), "stranger", "ed25519", NO_PASSPHRASE);
@@ -414,15 +414,6 @@ async fn host_keys_are_verified_under_each_policy() {
     assert_strict_asks_for_the_listed_type_of_key(&sshd, &file, &rsa).await;
     assert_strict_finds_a_key_under_an_alias(&sshd, &file, &rsa).await;
     assert_pinned_accepts_only_its_fingerprint(&sshd).await;
-
-    // The first step logs in twice, the second never, and the other three once each.
-    let logins_with_an_accepted_host_key = 5;
-    assert_eq!(
-        sshd.logins(),
-        logins_with_an_accepted_host_key,
-        "no login follows a rejected host key: {}",
-        sshd.log()
-    );
 }
 
 fn host_with_policy(sshd: &Sshd, policy: HostKeyPolicy) -> SshHost {
@@ -430,6 +421,7 @@ fn host_with_policy(sshd: &Sshd, policy: HostKeyPolicy) -> SshHost {
 }
 
 async fn assert_accept_new_records_the_key_once(sshd: &Sshd, file: &Path) {
+    let logins_before = sshd.logins();
     // The key is recorded on the first connection and verified on the second.
     for _ in 0..2 {
         log_in(host_accepting_new_keys(sshd, file)).await.unwrap();
@@ -438,9 +430,11 @@ async fn assert_accept_new_records_the_key_once(sshd: &Sshd, file: &Path) {
     assert_eq!(recorded.lines().count(), 1, "{recorded}");
     let known = format!("[127.0.0.1]:{} ssh-ed25519 ", sshd.port);
     assert!(recorded.starts_with(&known), "{recorded}");
+    assert_eq!(sshd.logins(), logins_before + 2, "{}", sshd.log());
 }
 
 async fn assert_accept_new_rejects_a_changed_key(sshd: &Sshd, file: &Path) {
+    let logins_before = sshd.logins();
     let other = key(sshd.dir.path(), "other", "ed25519", NO_PASSPHRASE);
     let other_key_on_line_2 = format!(
         "\
@@ -453,25 +447,31 @@ async fn assert_accept_new_rejects_a_changed_key(sshd: &Sshd, file: &Path) {
     let error = assert_login_fails(host_accepting_new_keys(sshd, file)).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     assert!(error.to_string().contains(&format!("{}:2", file.display())), "{error}");
+    assert_eq!(sshd.logins(), logins_before, "no login follows a rejected host key: {}", sshd.log());
 }
 
 async fn assert_strict_asks_for_the_listed_type_of_key(sshd: &Sshd, file: &Path, rsa: &Path) {
+    let logins_before = sshd.logins();
     let host = host_with_policy(sshd, HostKeyPolicy::Strict { files: vec![file.into()] });
     std::fs::write(file, format!("[127.0.0.1]:{} {}", sshd.port, public(rsa))).unwrap();
 
     log_in(host).await.unwrap();
+    assert_eq!(sshd.logins(), logins_before + 1, "{}", sshd.log());
 }
 
 async fn assert_strict_finds_a_key_under_an_alias(sshd: &Sshd, file: &Path, rsa: &Path) {
+    let logins_before = sshd.logins();
     let host = host_with_policy(sshd, HostKeyPolicy::Strict { files: vec![file.into()] });
 
     // A key that is listed under an alias counts only with `known_as`, which ignores case.
     std::fs::write(file, format!("alias {}", public(rsa))).unwrap();
     assert!(assert_login_fails(host.clone()).await.to_string().contains(file.to_str().unwrap()));
     log_in(host.known_as("Alias")).await.unwrap();
+    assert_eq!(sshd.logins(), logins_before + 1, "no login follows a rejected host key: {}", sshd.log());
 }
 
 async fn assert_pinned_accepts_only_its_fingerprint(sshd: &Sshd) {
+    let logins_before = sshd.logins();
     let fingerprint = fingerprint_of(&sshd.path("host"));
     let pinned =
         |fingerprint| host_with_policy(sshd, HostKeyPolicy::Pinned { fingerprints: vec![fingerprint] });
@@ -480,6 +480,7 @@ async fn assert_pinned_accepts_only_its_fingerprint(sshd: &Sshd) {
     // The error shows the server's own fingerprint.
     let error = assert_login_fails(pinned("SHA256:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".into())).await;
     assert!(error.to_string().contains(&fingerprint), "{error}");
+    assert_eq!(sshd.logins(), logins_before + 1, "no login follows a rejected host key: {}", sshd.log());
 }
 
 #[tokio::test]
@@ -651,26 +652,26 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
     // Log in on another thread, so that a blocked read fails the test and does not hang it.
     let host_count = hosts.len();
     let (sender, errors) = std::sync::mpsc::channel();
+    let (shutdown_sender, shutdown) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         for host in hosts {
-            let _ = sender.send(Some(runtime.block_on(assert_login_fails(host))));
+            let _ = sender.send(runtime.block_on(assert_login_fails(host)));
         }
         runtime.block_on(log_in(pipe_as_certificate)).unwrap();
         // Dropping the runtime waits for its blocking threads.
         drop(runtime);
-        let _ = sender.send(None);
+        let _ = shutdown_sender.send(());
     });
 
     for _ in 0..host_count {
-        let error = errors.recv_timeout(sshd::PATIENCE).unwrap().unwrap();
+        let error = errors.recv_timeout(sshd::PATIENCE).unwrap();
         let said = error.chain();
         assert_eq!(error.kind(), PortErrorKind::Config, "{said}");
         assert!(said.contains("is a pipe"), "{said}");
         assert!(said.contains("name a regular file"), "{said}");
     }
-    // The thread sends `None` once its runtime has shut down.
-    assert!(errors.recv_timeout(sshd::PATIENCE).unwrap().is_none());
+    shutdown.recv_timeout(sshd::PATIENCE).expect("the runtime must shut down");
 }
 
 /// Starts an agent that forwards the first `questions` requests to the agent at `real`, and then stops
@@ -708,12 +709,15 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
     let agent = SshAgent::start(sshd.dir.path());
     agent.add(&sshd.path("id"));
 
-    // The agent stalls when it lists its keys or, after that one answer, when it signs. Listing gets a third
-    // of the connect timeout of 6 s, and signing gets half.
-    for (answers_before_stall, expected_timeout) in [(0, "within 2s"), (1, "within 3s")] {
+    // The client first asks an agent to list its keys, and waits for a third of the connect timeout. Then it
+    // asks for a signature, and waits for half.
+    let connect_timeout = Duration::from_secs(6);
+    let stalls_when_listing = (0, "within 2s");
+    let stalls_when_signing = (1, "within 3s");
+    for (answers_before_stall, expected_timeout) in [stalls_when_listing, stalls_when_signing] {
         let socket = sshd.path(&format!("stalling{answers_before_stall}"));
         stalling_agent(&socket, agent.socket.clone(), answers_before_stall);
-        let host = sshd.bare_host().connect_timeout(Duration::from_secs(6)).login(Agent::at(&socket));
+        let host = sshd.bare_host().connect_timeout(connect_timeout).login(Agent::at(&socket));
 
         let error = assert_login_fails(host.clone()).await;
         let text = error.to_string();
@@ -728,7 +732,8 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
         assert!(text.contains(socket.to_str().unwrap()), "{text}");
         assert!(text.contains("stranger"), "{text}");
 
-        log_in(host.login(KeyFile::new(sshd.path("id")))).await.unwrap();
+        let authorized_key = KeyFile::new(sshd.path("id"));
+        log_in(host.login(authorized_key)).await.unwrap();
     }
 }
 
@@ -792,24 +797,24 @@ AuthenticationMethods publickey,publickey";
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_host_that_wants_a_password_leads_to_ssh_copy_id_and_ssh_add() {
+async fn advice_after_a_failed_login_depends_on_the_methods_that_the_server_offers() {
     let Some(program) = installed() else { return };
-    for (passwords, keys) in [("yes", "yes"), ("yes", "no"), ("no", "yes")] {
-        let config = format!(
-            "\
-PasswordAuthentication {passwords}
-PubkeyAuthentication {keys}"
-        );
-        let sshd = Sshd::start(&program, &config);
-        // No key is authorized, so the login always fails. The advice depends on the methods that the server
-        // offers.
+    let login_error_with = async |config: &str| {
+        let sshd = Sshd::start(&program, config);
+        // No key is authorized, so the login always fails.
         std::fs::write(sshd.path("authorized_keys"), "").unwrap();
+        sshd.transport().connect(&n1()).await.unwrap_err().to_string()
+    };
+    let advises_installing_a_key = |text: &str| text.contains("ssh-copy-id") && text.contains("ssh-add");
+    let advises_allowing_keys = |text: &str| text.contains("'PubkeyAuthentication yes'");
 
-        let text = sshd.transport().connect(&n1()).await.unwrap_err().to_string();
+    let text = login_error_with("PasswordAuthentication yes\nPubkeyAuthentication yes").await;
+    assert!(advises_installing_a_key(&text) && !advises_allowing_keys(&text), "{text}");
 
-        let advises_installing_a_key = text.contains("ssh-copy-id") && text.contains("ssh-add");
-        assert_eq!(advises_installing_a_key, passwords == "yes", "{text}");
-        let advises_allowing_keys = text.contains("'PubkeyAuthentication yes'");
-        assert_eq!(advises_allowing_keys, keys == "no", "{text}");
-    }
+    let text = login_error_with("PasswordAuthentication yes\nPubkeyAuthentication no").await;
+    assert!(advises_installing_a_key(&text) && advises_allowing_keys(&text), "{text}");
+
+    // `ssh-copy-id` would need a password to log in.
+    let text = login_error_with("PasswordAuthentication no\nPubkeyAuthentication yes").await;
+    assert!(!advises_installing_a_key(&text) && !advises_allowing_keys(&text), "{text}");
 }

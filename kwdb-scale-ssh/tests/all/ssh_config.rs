@@ -316,7 +316,7 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
 
-    // Give the key the name to which IdentityFile expands below. `Node` is the host as it is asked for.
+    // Name the key as IdentityFile expands below for the host `Node`. ssh puts HostKeyAlias in lower case.
     let machine = output_of("uname", &["-n"]);
     let short_machine = machine.split('.').next().unwrap();
     let local_user = user();
@@ -356,6 +356,7 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let host = SshConfig::in_file(&file).host("Node").await.unwrap();
     sh(&transport(host), "true").await;
 
+    // Our client can match ssh only while the known hosts come from files.
     assert_adding_a_known_hosts_command_is_unsupported(&file).await;
 }
 

@@ -82,7 +82,7 @@ async fn a_stalled_probe_does_not_hold_up_other_probes_on_its_connection() {
     let ssh = probing_server.transport();
     let host = n1();
     let silent_address = "silent:1".into();
-    let mut silent = std::pin::pin!(ssh.probe(&host, &silent_address, Duration::from_secs(600)));
+    let mut stalled_probe = std::pin::pin!(ssh.probe(&host, &silent_address, Duration::from_secs(600)));
 
     let others = async {
         let other_probes = 3;
@@ -91,11 +91,11 @@ async fn a_stalled_probe_does_not_hold_up_other_probes_on_its_connection() {
         }
     };
     tokio::select! {
-        state = &mut silent => panic!("the stalled probe ended before the others: {state:?}"),
+        state = &mut stalled_probe => panic!("the stalled probe ended before the others: {state:?}"),
         () = others => {}
     }
 
-    // A second stalled probe ends at its own deadline, while the first still waits.
+    // Nor does it keep another unanswered probe from ending at its own deadline.
     let short_deadline = Duration::from_millis(300);
     let state = ssh.probe(&n1(), &"silent:1".into(), short_deadline).await.unwrap();
     assert_eq!(state, PortState::NoAnswer);
@@ -137,12 +137,12 @@ async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
 
 #[tokio::test]
 async fn a_stalled_upload_does_not_block_other_commands() {
-    // The server closes the upload's channel when the next command arrives.
+    // This server stalls an upload after one byte, and aborts it when the next command arrives.
     let host = Host::new(Behaviour::AcceptOneInputByte);
     let received_commands = Arc::clone(&host.received_commands);
     let server = Server::start(host).await;
     let ssh = server.transport();
-    let host = n1();
+    let name = n1();
     let content = input_of_size(4 * MIB);
 
     let start = Instant::now();
@@ -153,11 +153,10 @@ async fn a_stalled_upload_does_not_block_other_commands() {
         }
         run_prog(&ssh).await.unwrap()
     };
-    let (result, output) = tokio::join!(ssh.put(&host, "/tmp/file", &content, 0o600), run_during_upload);
+    let (upload, output) = tokio::join!(ssh.put(&name, "/tmp/file", &content, 0o600), run_during_upload);
 
     assert_eq!(output, NORMAL_OUTPUT);
-    // The upload's channel closed without confirming the write.
-    let error = result.unwrap_err();
+    let error = upload.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.to_string().contains("the transfer of '/tmp/file'"), "{error}");
 }

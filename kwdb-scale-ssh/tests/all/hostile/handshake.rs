@@ -64,26 +64,33 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
     assert_eq!(logins.most.load(Ordering::SeqCst), limits.handshakes, "the peak of concurrent logins");
 }
 
+/// Starts a server that closes its first `connections` before the handshake, as an sshd over its
+/// `MaxStartups` does.
+async fn busy_server_that_turns_away(connections: usize) -> Server {
+    let mut host = Host::new(Behaviour::Normal);
+    host.connections_to_turn_away = connections;
+    Server::start(host).await
+}
+
 #[tokio::test]
 async fn connecting_is_retried_when_the_server_has_too_many_logins() {
-    let mut host = Host::new(Behaviour::Normal);
-    // The server closes the first three connections before the handshake, as a busy sshd does.
     let turned_away = 3;
-    host.connections_to_turn_away = turned_away;
-    let server = Server::start(host).await;
+    let server = busy_server_that_turns_away(turned_away).await;
+
     assert_eq!(run_prog(&server.transport()).await.unwrap(), NORMAL_OUTPUT);
     assert_eq!(server.connections.load(Ordering::SeqCst), turned_away + 1);
+}
 
-    // This server turns every attempt away.
-    let mut host = Host::new(Behaviour::Normal);
-    host.connections_to_turn_away = usize::MAX;
-    let server = Server::start(host).await;
+#[tokio::test]
+async fn the_error_for_a_server_that_stays_busy_names_max_startups() {
+    let server = busy_server_that_turns_away(usize::MAX).await;
+
     let text = assert_prog_fails(&server.transport(), PortErrorKind::Unreachable).await;
     assert!(text.contains("MaxStartups"), "{text}");
     assert!(!text.contains("not an SSH server"), "{text}");
     assert!(server.connections.load(Ordering::SeqCst) > 1, "the client has tried again");
 
-    // A caller whose deadline expires before the last attempt gets the same explanation.
+    // The same holds if the deadline expires before the last retry.
     let hurried = Command::new(["prog"]).deadline(Duration::from_millis(700));
     let error = server.transport().run(&n1(), &hurried).await.unwrap_err();
     assert!(error.to_string().contains("MaxStartups"), "{}", error.chain());
@@ -113,7 +120,7 @@ where
 #[tokio::test]
 async fn a_non_ssh_server_is_reported_without_retries() {
     // The error quotes the server's first line without its control characters.
-    for (text, shown) in [
+    for (reply, shown) in [
         ("HTTP/1.1 400 Bad \u{1b}[2JRequest\r\nConnection: close\r\n\r\n", "'HTTP/1.1 400 Bad [2JRequest'"),
         ("\0\u{1}", "''"),
     ] {
@@ -124,7 +131,7 @@ async fn a_non_ssh_server_is_reported_without_retries() {
             async move {
                 // Such a server reads the request first.
                 let _ = stream.read(&mut [0; 256]).await;
-                let _ = stream.write_all(text.as_bytes()).await;
+                let _ = stream.write_all(reply.as_bytes()).await;
             }
         })
         .await;

@@ -111,7 +111,7 @@ async fn login_works_with_the_right_password_or_the_right_answers() {
 
 /// Repeating a wrong secret could lock the account.
 #[tokio::test]
-async fn a_rejected_password_or_code_is_not_sent_again() {
+async fn only_a_rejected_password_or_code_is_held_back_from_later_logins() {
     let server = server_that_asks_for_passwords().await;
 
     // Each secret contains `hunter2`, which `assert_prog_fails` looks for to detect a leak.
@@ -124,7 +124,7 @@ async fn a_rejected_password_or_code_is_not_sent_again() {
         assert!(text.contains("held back"), "{text}");
     }
 
-    // The right answers still work after the password that is held back.
+    // A login skips the password that is held back, and still sends the right code.
     let host = server
         .bare_host()
         .login(password_login("wrong hunter2"))
@@ -149,7 +149,8 @@ async fn a_login_error_quotes_the_prompt_that_has_no_answer() {
 async fn a_login_error_also_lists_the_prompts_that_were_answered() {
     let server = server_that_asks_for_passwords().await;
     // The server takes "hunter2 old" for an expired password, and asks for the current one.
-    let login = interactive_login([("Password for me", "hunter2 old"), ("no such", "hunter2 now")]);
+    let login =
+        interactive_login([("Password for me", "hunter2 old"), ("A prompt that never comes", "hunter2 now")]);
 
     let text = assert_prog_fails(&transport_with(&server, login), PortErrorKind::Authentication).await;
 
@@ -190,6 +191,7 @@ async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
     let key = KeyFile::new(server.path("id"));
     let password = password_login("hunter2");
 
+    // Methods are tried in the order of the `login` calls. Listing one twice must do no harm.
     let key_first = server.bare_host().login(key.clone()).login(password.clone()).login(key.clone());
     assert_eq!(run_prog(&transport(key_first)).await.unwrap(), NORMAL_OUTPUT);
 
@@ -222,10 +224,10 @@ async fn login_gives_up_if_the_server_keeps_requiring_another_password() {
     assert!(text.contains(accepted_after_the_key), "{text}");
 }
 
-/// A server that wants a password changed neither accepts nor rejects it. The russh server cannot simulate
-/// that, but a slow reply takes the same path in the client.
+/// A server that wants an expired password changed neither accepts nor rejects it. So the client suspects
+/// expiry after 5 s without a reply. This server takes 7 s for a password that contains "slow".
 #[tokio::test]
-async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
+async fn a_slow_password_check_hints_at_expiry_only_if_it_fails() {
     let mut host = Host::new(Behaviour::Normal);
     host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
     let server = Server::start(host).await;
@@ -234,11 +236,17 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
         SshTransport::new([(n1(), host)]).unwrap().connect(&n1()).await
     };
 
+    let right_password = "hunter2 slow";
+    let wrong_password = "slow hunter2";
+    let less_than_the_connect_timeout = Duration::from_secs(18);
+
     let start = Instant::now();
-    // The server takes 7 s for each of these passwords, and accepts only the first. After 5 s without a
-    // reply, the client suspects an expired password.
-    let (right, wrong) = tokio::join!(login("hunter2 slow"), login("slow hunter2"));
-    assert!(start.elapsed() < Duration::from_secs(18), "the logins ended only after {:?}", start.elapsed());
+    let (right, wrong) = tokio::join!(login(right_password), login(wrong_password));
+    assert!(
+        start.elapsed() < less_than_the_connect_timeout,
+        "the logins ended only after {:?}",
+        start.elapsed()
+    );
 
     right.unwrap();
     let error = wrong.unwrap_err();
