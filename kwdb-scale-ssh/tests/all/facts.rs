@@ -15,8 +15,18 @@ use kwdb_scale_ssh::SshTransport;
 use sshd::{Sshd, installed, n1, until, user};
 
 /// A clock for the operator that runs behind the system clock by the given duration.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct LaggingClock(Mutex<SignedDuration>);
+
+impl LaggingClock {
+    fn behind_by(lag: SignedDuration) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(lag)))
+    }
+
+    fn advance(&self, time: SignedDuration) {
+        *self.0.lock().unwrap() -= time;
+    }
+}
 
 #[async_trait]
 impl Clock for LaggingClock {
@@ -25,6 +35,10 @@ impl Clock for LaggingClock {
     }
 
     async fn sleep_until(&self, _: jiff::Timestamp) {}
+}
+
+fn accurate_clock() -> Arc<LaggingClock> {
+    LaggingClock::behind_by(SignedDuration::ZERO)
 }
 
 /// Writes a `kwbase` that reports V3.2.1, unless it inherits `KWBASE_LEFT_OVER` from the login.
@@ -46,15 +60,18 @@ async fn a_host_is_inspected_over_ssh() {
 
     let facts = hosts.inspect(&n1()).await.unwrap();
 
-    assert_sessions_on_one_connection(&sshd, 1).await;
     assert_facts_describe_the_fake_node(facts);
-
-    // Each inspection takes only one session.
-    hosts.inspect(&n1()).await.unwrap();
-    assert_sessions_on_one_connection(&sshd, 2).await;
-
+    assert_each_inspection_takes_one_session(&sshd, &hosts).await;
     assert_host_tells_open_ports_from_closed_ones(&sshd, &hosts).await;
     assert_no_temporary_file_is_left(&sshd);
+}
+
+/// Expects that the host has been inspected once.
+async fn assert_each_inspection_takes_one_session(sshd: &Sshd, hosts: &Kwbase<SshTransport>) {
+    assert_sessions_on_one_connection(sshd, 1).await;
+
+    hosts.inspect(&n1()).await.unwrap();
+    assert_sessions_on_one_connection(sshd, 2).await;
 }
 
 /// Writes a fake `kwbase` and certificates for 127.0.0.1, and returns an adapter that knows the host as n1.
@@ -69,8 +86,7 @@ fn install_fake_node(sshd: &Sshd) -> Kwbase<SshTransport> {
     host.listen_addr = Some(Address::new(format!("127.0.0.1:{}", sshd.port)));
     // This directory does not exist, and its name needs quoting.
     host.stores = vec![StoreSpec::new(sshd.path("it's a $(store)").to_str().unwrap())];
-    let accurate_clock = Arc::new(LaggingClock::default());
-    Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(accurate_clock)
+    Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(accurate_clock())
 }
 
 async fn assert_sessions_on_one_connection(sshd: &Sshd, expected: usize) {
@@ -124,11 +140,10 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let host = KwbaseHost::new(n1(), Security::Insecure);
     let ssh = sshd::transport(sshd.host().connect_timeout(Duration::from_secs(2)));
-    let accurate_clock = Arc::new(LaggingClock::default());
-    let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(accurate_clock);
+    let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(accurate_clock());
 
     sshd.suspend();
-    // Only the first port matters: it is open, and is probed again below.
+    // `reach` probes these eight addresses from the host. The first is open; the others are arbitrary.
     let addresses = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
     let begun = Instant::now();
     let name = n1();
@@ -148,25 +163,25 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     assert_eq!(port_states, [Fact::Known(PortState::Open)]);
 }
 
-/// A host's clock is compared with ours by a command, and the result is uncertain by that command's duration.
-/// The time to connect must not count. Here it seems to be a day, which would hide the host's offset of one
-/// hour.
+/// An inspection reads the host's clock with a command, so the measured offset is uncertain by that command's
+/// duration. If the time to connect counted too, a slow connection would hide the offset.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn the_time_to_connect_does_not_blur_the_clock_offset() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
+    let time_to_connect = SignedDuration::from_hours(24);
 
     for offset in [1, -1].map(SignedDuration::from_hours) {
-        // Our clock jumps by a day while the connection hangs. After that, it is behind by `offset`.
-        let clock = Arc::new(LaggingClock(Mutex::new(offset + SignedDuration::from_hours(24))));
+        // Once the time to connect has passed on our clock, the host's clock is ahead of it by `offset`.
+        let clock = LaggingClock::behind_by(offset + time_to_connect);
         let host = KwbaseHost::new(n1(), Security::Insecure);
         let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(clock.clone());
 
         sshd.suspend();
         let answer_a_day_later = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            *clock.0.lock().unwrap() = offset;
+            clock.advance(time_to_connect);
             sshd.resume();
         };
         let name = n1();
@@ -174,7 +189,7 @@ async fn the_time_to_connect_does_not_blur_the_clock_offset() {
 
         let measured = *facts.unwrap().machine.unwrap().clock.known().unwrap();
         assert!((measured.offset - offset).abs() <= measured.uncertainty, "{measured:?} for {offset:?}");
-        // Even after subtracting the uncertainty, the host's clock differs from the operator's.
+        // Even after subtracting the uncertainty, the host's clock differs from ours.
         assert!(measured.surely_from(ClockOffset::OPERATOR).is_positive(), "{measured:?} for {offset:?}");
     }
 }

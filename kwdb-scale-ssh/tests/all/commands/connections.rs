@@ -24,15 +24,18 @@ async fn an_idle_connection_is_closed() {
     let mut limits = SshLimits::default();
     limits.keepalive = Duration::from_secs(3600);
     let ssh = SshTransport::with_limits([(n1(), sshd.host())], limits).unwrap();
-
-    // A task looks every 120 s, and closes a connection that was not used since its last look. So pauses of
-    // 100 s never close it, and one of over 240 s always does.
-    for (idle_seconds, logins_so_far) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
+    let logins_after_pause = async |idle_seconds| {
         sh(&ssh, "true").await;
         skip_time(Duration::from_secs(idle_seconds)).await;
         sh(&ssh, "true").await;
-        assert_eq!(sshd.logins(), logins_so_far);
+        sshd.logins()
+    };
+
+    // Every 120 s, a task closes the connections that were not used since its previous run.
+    for _ in 0..3 {
+        assert_eq!(logins_after_pause(100).await, 1, "short pauses do not add up");
     }
+    assert_eq!(logins_after_pause(250).await, 2, "this pause spans two runs, so a new login is needed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,12 +56,17 @@ async fn many_commands_share_one_connection() {
     for (i, run) in runs.into_iter().enumerate() {
         assert_eq!(run.await.unwrap(), format!("{i}\n"));
     }
+    assert_eq!(sshd.logins(), 1, "{}", sshd.log());
 
-    // Two names of one host share a connection too.
+    assert_commands_for_two_names_of_a_host_share_one_connection(&sshd).await;
+}
+
+async fn assert_commands_for_two_names_of_a_host_share_one_connection(sshd: &Sshd) {
+    let logins_before = sshd.logins();
     let two_names = SshTransport::new([(n1(), sshd.host()), ("n2".into(), sshd.host())]).unwrap();
     sh(&two_names, "true").await;
     two_names.run(&"n2".into(), &command("true")).await.unwrap();
-    assert_eq!(sshd.logins(), 2, "one login for each transport: {}", sshd.log());
+    assert_eq!(sshd.logins(), logins_before + 1, "{}", sshd.log());
 }
 
 #[tokio::test]

@@ -9,22 +9,21 @@ use crate::sshd::{Sshd, can_run, installed, n1, sh, transport, until, user};
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn put_owned_succeeds_for_a_valid_owner_and_else_keeps_the_old_file() {
+async fn an_upload_for_an_unknown_owner_keeps_the_old_file() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
     let path = sshd.path("file");
     let path = path.to_str().unwrap();
     let group = sh(&ssh, "id -gn").await;
-    let owner = format!("{}:{}", user(), group.trim());
-
-    ssh.put_owned(&n1(), path, b"x", 0o640, &owner).await.unwrap();
+    let valid_owner = format!("{}:{}", user(), group.trim());
+    ssh.put_owned(&n1(), path, b"old", 0o640, &valid_owner).await.unwrap();
     assert_eq!(sh(&ssh, &format!("ls -l '{path}' | cut -c1-10")).await, "-rw-r-----\n");
 
-    let error = ssh.put_owned(&n1(), path, b"y", 0o640, "no-such-user-here").await.unwrap_err();
+    let error = ssh.put_owned(&n1(), path, b"new", 0o640, "no-such-user-here").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     let max_bytes = 10;
-    assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"x", "the old file stays");
+    assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"old", "the old file stays");
     // The temporary file of an upload has `kwdb-scale` in its name.
     let left = sh(&ssh, &format!("ls -A '{}' | grep -c kwdb-scale || true", sshd.dir.path().display())).await;
     assert_eq!(left, "0\n", "nothing is left behind");
@@ -129,6 +128,11 @@ async fn a_failed_write_keeps_the_old_file() {
     let path = file.to_str().unwrap();
     ssh.put(&n1(), path, b"old", 0o600).await.unwrap();
 
+    assert_old_file_survives_an_upload_over_the_size_limit(&sshd, &ssh, path).await;
+    assert_old_file_survives_a_failing_mv(&sshd, &ssh, path).await;
+}
+
+async fn assert_old_file_survives_an_upload_over_the_size_limit(sshd: &Sshd, ssh: &SshTransport, path: &str) {
     let over_the_limit = &[7; MIB];
     let files_before = count_files(sshd.dir.path());
     let error = ssh.put(&n1(), path, over_the_limit, 0o600).await.unwrap_err();
@@ -137,7 +141,9 @@ async fn a_failed_write_keeps_the_old_file() {
     let max_bytes = 10;
     assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"old");
     assert_eq!(count_files(sshd.dir.path()), files_before, "the temporary file is removed");
+}
 
+async fn assert_old_file_survives_a_failing_mv(sshd: &Sshd, ssh: &SshTransport, path: &str) {
     // Fake an `mv` that fails, as it does on an immutable file.
     std::fs::create_dir(sshd.path("bin")).unwrap();
     let files_before = count_files(sshd.dir.path());
@@ -153,7 +159,7 @@ echo "mv: cannot move: {text}" >&2; exit 1
 
         let error = ssh.put(&n1(), path, b"new", 0o600).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{}", error.chain());
-        assert_eq!(std::fs::read(&file).unwrap(), b"old");
+        assert_eq!(std::fs::read(path).unwrap(), b"old");
         assert_eq!(count_files(sshd.dir.path()), files_before);
     }
 }

@@ -93,24 +93,26 @@ async fn concurrent_probes_each_get_their_own_result() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn hosts_are_reached_through_a_jump_host() {
+async fn a_connection_through_a_jump_host_behaves_like_a_direct_one() {
     let Some(program) = installed() else { return };
-    let bastion = Sshd::start(&program, DEFAULT_CONFIG);
+    let jump_host = Sshd::start(&program, DEFAULT_CONFIG);
     let first = Sshd::start(&program, DEFAULT_CONFIG);
     let second = Sshd::start(&program, DEFAULT_CONFIG);
-    let hosts =
-        [("n1".into(), first.host().via(bastion.host())), ("n2".into(), second.host().via(bastion.host()))];
+    let hosts = [
+        ("n1".into(), first.host().via(jump_host.host())),
+        ("n2".into(), second.host().via(jump_host.host())),
+    ];
     let ssh = SshTransport::new(hosts).unwrap();
 
     // The last word of `SSH_CONNECTION` is the server's port.
     assert_eq!(sh(&ssh, "echo \"${SSH_CONNECTION##* }\"").await, format!("{}\n", first.port));
     ssh.run(&"n2".into(), &command("true")).await.unwrap();
-    assert_eq!((bastion.logins(), first.logins(), second.logins()), (1, 1, 1), "the jump host is shared");
+    assert_eq!((jump_host.logins(), first.logins(), second.logins()), (1, 1, 1), "the jump host is shared");
 
     assert_probes_work_through_the_jump_host(&ssh).await;
-    assert_jump_host_with_an_unknown_key_is_rejected(&bastion, &first).await;
-    assert_closed_port_behind_the_jump_host_is_unreachable(&bastion, &first).await;
-    assert_lost_connection_to_the_jump_host_is_reopened(&bastion, &ssh).await;
+    assert_jump_host_with_an_unknown_key_is_rejected(&jump_host, &first).await;
+    assert_closed_port_behind_the_jump_host_is_unreachable(&jump_host, &first).await;
+    assert_lost_connection_to_the_jump_host_is_reopened(&jump_host, &ssh).await;
 }
 
 async fn assert_probes_work_through_the_jump_host(ssh: &SshTransport) {
@@ -118,25 +120,26 @@ async fn assert_probes_work_through_the_jump_host(ssh: &SshTransport) {
     assert_eq!(closed, PortState::Closed);
 }
 
-async fn assert_jump_host_with_an_unknown_key_is_rejected(bastion: &Sshd, first: &Sshd) {
+async fn assert_jump_host_with_an_unknown_key_is_rejected(jump_host: &Sshd, first: &Sshd) {
     // This file lists only the key of `first`.
     let known = first.known_hosts();
-    let unknown_bastion = SshHost::new("127.0.0.1", user(), HostKeyPolicy::Strict { files: vec![known] })
-        .port(bastion.port)
-        .login(KeyFile::new(bastion.path("id")));
-    let error = transport(first.host().via(unknown_bastion)).run(&n1(), &command("true")).await.unwrap_err();
+    let unknown_jump_host = SshHost::new("127.0.0.1", user(), HostKeyPolicy::Strict { files: vec![known] })
+        .port(jump_host.port)
+        .login(KeyFile::new(jump_host.path("id")));
+    let error =
+        transport(first.host().via(unknown_jump_host)).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
 }
 
-async fn assert_closed_port_behind_the_jump_host_is_unreachable(bastion: &Sshd, first: &Sshd) {
-    let nowhere = first.host().port(CLOSED_PORT).via(bastion.host());
+async fn assert_closed_port_behind_the_jump_host_is_unreachable(jump_host: &Sshd, first: &Sshd) {
+    let nowhere = first.host().port(CLOSED_PORT).via(jump_host.host());
     let error = transport(nowhere).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{}", error.chain());
     assert!(error.to_string().contains("refused"), "{error}");
 }
 
-async fn assert_lost_connection_to_the_jump_host_is_reopened(bastion: &Sshd, ssh: &SshTransport) {
+async fn assert_lost_connection_to_the_jump_host_is_reopened(jump_host: &Sshd, ssh: &SshTransport) {
     // Losing the jump host's connection also ends the tunnelled one. Both are reopened.
-    bastion.cut();
+    jump_host.cut();
     sh(ssh, "true").await;
 }

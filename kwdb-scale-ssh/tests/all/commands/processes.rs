@@ -137,6 +137,8 @@ fn assert_has_its_own_session_and_streams(said: &str, pid: u32, log: &std::path:
     assert_eq!(lines[1..4], ["/dev/null", log_path, log_path], "stdin, stdout and stderr: {said}");
 }
 
+/// sshd counts a running detached command towards the `MaxSessions` of its connection. So the transport must
+/// open a new connection after each.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn detached_commands_do_not_exhaust_the_session_limit() {
@@ -155,6 +157,6 @@ async fn detached_commands_do_not_exhaust_the_session_limit() {
         assert!(matches!(spawned, Spawned::Running(_)), "{spawned:?}");
     }
 
-    // Commands still run, because each detached one has made the transport switch to a new connection.
+    // An ordinary command still gets a session.
     sh(&ssh, "true").await;
 }

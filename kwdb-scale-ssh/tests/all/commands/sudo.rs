@@ -65,7 +65,7 @@ fn through_sudo(sshd: &Sshd, privilege: Privilege) -> SshTransport {
 async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     let Some(program) = installed() else { return };
     let sshd = sshd_with_fake_sudo(&program);
-    // Each case ends with the user that the fake sudo exports as `SUDO_AS`.
+    // The fake sudo accepts the password `hunter2`. Each case ends with the user that commands must run as.
     let cases = [
         (sudo(AS_ROOT), "root"),
         (sudo(Some("kaiwudb")), "kaiwudb"),
@@ -75,35 +75,50 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
         (sudo_with_password(Some("trusted"), "hunter2"), "trusted"),
     ];
 
-    for (privilege, expected) in cases {
+    for (privilege, user) in cases {
         let ssh = through_sudo(&sshd, privilege.clone());
 
-        let mut cat = command(r#"echo "$SUDO_AS"; cat"#);
-        cat.stdin = Some(b"the input".to_vec());
-        let output = ssh.run(&n1(), &cat).await.unwrap();
-        assert_eq!(output.stdout, format!("{expected}\nthe input"), "{privilege:?}");
-        assert_eq!(output.stderr, "", "sudo's prompt is removed: {privilege:?}");
-
-        let path = sshd.path("file");
-        let path = path.to_str().unwrap();
-        ssh.put(&n1(), path, b"content", 0o600).await.unwrap();
-        let max_bytes = 100;
-        assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"content");
-
-        let log = sshd.path("log");
-        let spawned = ssh.spawn(&n1(), &detached("exit 4", &log, PATIENCE)).await.unwrap();
-        assert_eq!(spawned, Spawned::Ended(CommandEnd::Exit(4)));
-
-        let asks = command(r#"echo "$SUDO_AS"; printf 'More: '; read -r more; echo "got $more""#);
-        let answers = vec![Answer::new("More: ", Secret::new("of it"))];
-        let output = ssh.run_on_terminal(&n1(), &asks, answers).await.unwrap();
-        let expected = format!("{expected}\nMore: got of it\n");
-        assert_eq!(output.stdout, expected, "on a terminal: {privilege:?}");
-
-        // Terminating a command also goes through sudo.
-        let error = ssh.run(&n1(), &command("sleep 300").deadline(Duration::from_secs(1))).await.unwrap_err();
-        assert!(error.to_string().contains("process group was terminated"), "{error}");
+        assert_command_with_input_runs_as(user, &ssh, &privilege).await;
+        assert_uploaded_file_can_be_downloaded(&sshd, &ssh).await;
+        assert_detached_command_reports_its_exit_code(&sshd, &ssh).await;
+        assert_command_on_a_terminal_runs_as(user, &ssh, &privilege).await;
+        assert_overdue_command_is_terminated(&ssh).await;
     }
+}
+
+async fn assert_command_with_input_runs_as(user: &str, ssh: &SshTransport, privilege: &Privilege) {
+    let mut cat = command(r#"echo "$SUDO_AS"; cat"#);
+    cat.stdin = Some(b"the input".to_vec());
+    let output = ssh.run(&n1(), &cat).await.unwrap();
+    assert_eq!(output.stdout, format!("{user}\nthe input"), "{privilege:?}");
+    assert_eq!(output.stderr, "", "sudo's prompt is removed: {privilege:?}");
+}
+
+async fn assert_uploaded_file_can_be_downloaded(sshd: &Sshd, ssh: &SshTransport) {
+    let path = sshd.path("file");
+    let path = path.to_str().unwrap();
+    ssh.put(&n1(), path, b"content", 0o600).await.unwrap();
+    let max_bytes = 100;
+    assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"content");
+}
+
+async fn assert_detached_command_reports_its_exit_code(sshd: &Sshd, ssh: &SshTransport) {
+    let log = sshd.path("log");
+    let spawned = ssh.spawn(&n1(), &detached("exit 4", &log, PATIENCE)).await.unwrap();
+    assert_eq!(spawned, Spawned::Ended(CommandEnd::Exit(4)));
+}
+
+async fn assert_command_on_a_terminal_runs_as(user: &str, ssh: &SshTransport, privilege: &Privilege) {
+    let asks = command(r#"echo "$SUDO_AS"; printf 'More: '; read -r more; echo "got $more""#);
+    let answers = vec![Answer::new("More: ", Secret::new("of it"))];
+    let output = ssh.run_on_terminal(&n1(), &asks, answers).await.unwrap();
+    let expected = format!("{user}\nMore: got of it\n");
+    assert_eq!(output.stdout, expected, "on a terminal: {privilege:?}");
+}
+
+async fn assert_overdue_command_is_terminated(ssh: &SshTransport) {
+    let error = ssh.run(&n1(), &command("sleep 300").deadline(Duration::from_secs(1))).await.unwrap_err();
+    assert!(error.to_string().contains("process group was terminated"), "{error}");
 }
 
 #[tokio::test]
