@@ -290,17 +290,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lab_intervals_shrink_with_speed_but_stay_positive() {
-        let simulated = |speed| policy(speed, false);
-        let real = |speed| policy(speed, true);
+    fn intervals_of_simulated_nodes_shrink_with_speed_but_stay_positive() {
+        let is_real = false;
+        let at_speed = |speed| policy(speed, is_real);
 
-        let slow = simulated(1.0);
-        let fast = simulated(20.0);
+        let slow = at_speed(1.0);
+        let fast = at_speed(20.0);
         assert!(fast.poll < slow.poll);
         assert!(fast.settled_after < slow.settled_after);
-        assert!(simulated(1e9).poll.is_positive());
+        assert!(at_speed(1e9).poll.is_positive());
+    }
 
-        // Real nodes ignore the speed, and are polled once a second.
-        assert_eq!(real(20.0).poll, SignedDuration::from_secs(1));
+    #[test]
+    fn real_nodes_are_polled_once_a_second_whatever_the_speed() {
+        let speed = 20.0;
+        let is_real = true;
+        assert_eq!(policy(speed, is_real).poll, SignedDuration::from_secs(1));
     }
 }

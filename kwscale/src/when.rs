@@ -83,14 +83,21 @@ mod tests {
     fn until_resolves_to_the_next_matching_local_time() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         // It is 23:00 local time, in the night in which the clocks go forward from UTC+1 to UTC+2.
-        let until = |text| {
-            parse_until_in(&zone, text, "2027-03-27T22:00:00Z".parse().unwrap()).map(|at| at.to_string())
-        };
+        let now = "2027-03-27T22:00:00Z".parse().unwrap();
+        let until = |text| parse_until_in(&zone, text, now).map(|at| at.to_string());
+
         assert_eq!(until("23:30").as_deref(), Some("2027-03-27T22:30:00Z"));
         assert_eq!(until("6:00").as_deref(), Some("2027-03-28T04:00:00Z"));
         assert_eq!(until("4h").as_deref(), Some("2027-03-28T02:00:00Z"));
+    }
+
+    #[test]
+    fn until_rejects_malformed_times_and_durations_that_are_not_positive() {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let now = "2027-03-27T22:00:00Z".parse().unwrap();
+
         for bad in ["", "6", "25:00", "-1h", "0s", "soon"] {
-            assert_eq!(until(bad), None, "{bad}");
+            assert_eq!(parse_until_in(&zone, bad, now), None, "{bad}");
         }
     }
 

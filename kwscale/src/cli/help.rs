@@ -89,11 +89,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_page_has_an_example_that_parses() {
+    fn every_example_parses() {
         for example in EXAMPLES {
             let parsed = command().try_get_matches_from(format!("kwscale {example}").split(' '));
             assert!(parsed.is_ok(), "{example}: {}", parsed.unwrap_err());
         }
+    }
+
+    #[test]
+    fn every_help_page_has_examples() {
         for top in command().get_subcommands() {
             for page in top.get_subcommands().chain([top]) {
                 let examples = page.get_after_help();
@@ -102,17 +106,26 @@ mod tests {
         }
     }
 
+    const SCREEN_COLUMNS: usize = 100;
+
+    fn help_of_a_scale_out() -> String {
+        let line = ["kwscale", "plan", "scale-out", "-h"];
+        // clap returns the help as an error.
+        command().term_width(SCREEN_COLUMNS).try_get_matches_from(line).unwrap_err().to_string()
+    }
+
     #[test]
-    fn help_of_a_scale_out_fits_a_screen_and_has_only_its_options() {
-        let screen_columns = 100;
+    fn help_of_a_scale_out_fits_a_screen() {
         let screen_lines = 40;
 
-        // clap returns the help as an error.
-        let help =
-            command().term_width(screen_columns).try_get_matches_from(["kwscale", "plan", "scale-out", "-h"]);
-        let help = help.unwrap_err().to_string();
+        let help = help_of_a_scale_out();
         assert!(help.lines().count() <= screen_lines, "{help}");
-        assert!(help.lines().all(|line| line.len() <= screen_columns), "{help}");
+        assert!(help.lines().all(|line| line.len() <= SCREEN_COLUMNS), "{help}");
+    }
+
+    #[test]
+    fn help_of_a_scale_out_has_only_its_own_options() {
+        let help = help_of_a_scale_out();
 
         let scale_out_option = "--install";
         let scale_in_option = "--batch";

@@ -86,13 +86,13 @@ mod tests {
     use crate::screen::history::{describe_running, operations_table};
     use crate::screen::operations::details_text;
     use crate::screen::tests::{
-        NO_JOURNAL_OPTION, a_ledger, assert_screen, global, running_scale_in, sample,
+        NO_JOURNAL_OPTION, assert_screen, global, replayed_journal, running_scale_in, sample,
     };
 
     fn write_one_sample_a_day(journals: &JournalPlace, names: &[&str]) {
         for (day, name) in (1..).zip(names) {
             let records_up_to_the_plan = 1;
-            let plan = a_ledger(name, records_up_to_the_plan).plan;
+            let plan = replayed_journal(name, records_up_to_the_plan).plan;
             // A journal's id consists of its time, kind, plan and user.
             let id = format!("2026120{day}T021400.000Z-{}-{}-ops@bastion", plan.kind(), plan.id);
             std::fs::write(journals.path(&id), sample(name)).unwrap();

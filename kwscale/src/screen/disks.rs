@@ -97,7 +97,9 @@ mod tests {
         let long_name = "long-name.".repeat(9);
         let more_disks_than_lines = 9;
         let mut all = vec![disk(&long_name, "leaves", 100, 0); more_disks_than_lines];
-        // The only disk that stays must be shown, even with a forecast of 1400 %.
+
+        // The last line is reserved for a disk that stays. Its forecast of 1400 % must not make the line too
+        // wide.
         all.push(disk("db1", "stays", 90, 1400));
 
         let lines = disks(&all);

@@ -181,7 +181,7 @@ mod tests {
     }
 
     /// Returns the outcome of a command that has printed `out`.
-    fn ended(end: CommandEnd) -> HostResult {
+    fn printed_and_ended(end: CommandEnd) -> HostResult {
         let stdout = "out\n".to_owned();
         let stderr = String::new();
         outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))
@@ -191,14 +191,16 @@ mod tests {
         outcome_of(Err(PortError::new(kind, message)))
     }
 
-    /// `Exit::Failed` is code 1, and `Exit::Refused` is code 3.
     #[test]
-    fn exit_code_is_1_for_a_failed_command_and_3_for_a_failed_login() {
-        assert_eq!(ended(CommandEnd::Exit(0)).exit(), Exit::Done);
-        assert_eq!(ended(CommandEnd::Exit(3)).exit(), Exit::Failed);
-        assert_eq!(ended(CommandEnd::Signal(9)).exit(), Exit::Failed);
-
+    fn exec_fails_unless_the_command_exits_with_0_in_time() {
+        assert_eq!(printed_and_ended(CommandEnd::Exit(0)).exit(), Exit::Done);
+        assert_eq!(printed_and_ended(CommandEnd::Exit(3)).exit(), Exit::Failed);
+        assert_eq!(printed_and_ended(CommandEnd::Signal(9)).exit(), Exit::Failed);
         assert_eq!(failed_with(PortErrorKind::Deadline, "why").exit(), Exit::Failed);
+    }
+
+    #[test]
+    fn failed_login_is_a_refusal() {
         assert_eq!(failed_with(PortErrorKind::Authentication, "why").exit(), Exit::Refused);
     }
 
@@ -260,18 +262,19 @@ mod tests {
     }
 
     #[test]
-    fn error_refers_to_the_commands_output_only_if_there_is_any() {
-        // This command has printed one line.
-        let mut outcome = ended(CommandEnd::Exit(3));
+    fn error_of_a_command_that_has_printed_refers_to_its_output() {
+        let outcome = printed_and_ended(CommandEnd::Exit(3));
         assert_eq!(outcome.place_on_terminal(), Place::BelowOutput);
         assert_eq!(
             outcome.failure(Place::BelowOutput).unwrap(),
             "exit code 3; cure: read what it printed above"
         );
+    }
 
-        if let Ok(Some(output)) = &mut outcome.result {
-            output.stdout.clear();
-        }
+    #[test]
+    fn error_of_a_silent_command_is_only_its_exit_code() {
+        let printed_bytes = 0;
+        let outcome = ended_with_output(CommandEnd::Exit(3), printed_bytes, COMPLETE);
         assert_eq!(outcome.place_on_terminal(), Place::Alone);
         assert_eq!(outcome.failure(outcome.place_on_terminal()).unwrap(), "exit code 3");
     }
@@ -283,16 +286,20 @@ mod tests {
     }
 
     #[test]
-    fn json_has_the_round_the_exit_status_and_the_raw_output() {
+    fn json_is_one_line_with_the_round_the_exit_status_and_the_raw_output() {
         let round = 2;
         // The command has printed "out".
-        let object = ended(CommandEnd::Exit(3)).json(round);
+        let object = printed_and_ended(CommandEnd::Exit(3)).json(round);
         assert_eq!(object["round"], round);
         assert_eq!(object["end"], "exit code 3");
         assert_eq!(object["stdout"], "out\n");
-
-        // Unlike the message on a terminal, this one does not refer to output above it.
-        assert_eq!(object["message"], "exit code 3");
         assert!(!object.to_string().contains('\n'), "each object is one line");
+    }
+
+    #[test]
+    fn json_message_does_not_refer_to_output_above_it() {
+        let round = 2;
+        let object = printed_and_ended(CommandEnd::Exit(3)).json(round);
+        assert_eq!(object["message"], "exit code 3");
     }
 }

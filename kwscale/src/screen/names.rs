@@ -58,12 +58,20 @@ mod tests {
     #[test]
     fn adds_the_host_name_only_to_node_ids_that_lack_it() {
         let names = Names([(NodeId(6), "n5".to_owned())].into());
-        let text =
-            "node 6 at 10.0.0.5:26257 is down, node 61 is not; n5 (node 6) was marked; node decommission";
+        let unknown_id = "node 61 is not";
+        let already_named = "n5 (node 6) was marked";
+        let no_id = "node decommission";
+        let unchanged = format!("{unknown_id}; {already_named}; {no_id}");
+
         assert_eq!(
-            names.add_host_names(text),
-            "n5 (node 6) at 10.0.0.5:26257 is down, node 61 is not; n5 (node 6) was marked; node decommission"
+            names.add_host_names(&format!("node 6 at 10.0.0.5:26257 is down, {unchanged}")),
+            format!("n5 (node 6) at 10.0.0.5:26257 is down, {unchanged}")
         );
+    }
+
+    #[test]
+    fn node_is_named_with_its_host_if_that_is_known() {
+        let names = Names([(NodeId(6), "n5".to_owned())].into());
         assert_eq!(names.of_node(NodeId(6)), "n5 (node 6)");
         assert_eq!(names.of_node(NodeId(7)), "node 7");
     }

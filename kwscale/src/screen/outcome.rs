@@ -233,11 +233,11 @@ mod tests {
 
     use super::*;
     use crate::screen::tests::{
-        ALL_EVIDENCE, ALL_RECORDS, NO_JOURNAL_OPTION, a_ledger, assert_screen, global,
+        ALL_EVIDENCE, ALL_RECORDS, NO_JOURNAL_OPTION, assert_screen, global, replayed_journal,
     };
 
     /// Renders `end` for an operation that took 192 s, with at most `evidence` lines about a stop.
-    fn ending(ledger: &Ledger, end: &End, evidence: usize) -> String {
+    fn text_after_3_min_12_s(ledger: &Ledger, end: &End, evidence: usize) -> String {
         let mut outlook = Outlook::default();
         if matches!(end, End::Stopped(_)) {
             outlook.cures = vec![Cure::Resume(String::new()), Cure::Undo(String::new())];
@@ -257,26 +257,26 @@ mod tests {
     }
 
     #[test]
-    fn successful_result_matches_snapshots() {
-        // `ending` renders a result as if it had taken 3 min 12 s.
-        let done = a_ledger("memory/journal-scale-out.jsonl", ALL_RECORDS);
+    fn success_is_reported_in_two_lines() {
+        let done = replayed_journal("memory/journal-scale-out.jsonl", ALL_RECORDS);
         let success = End::Done(done.notes.clone());
-        assert_screen("ending", |_| ending(&done, &success, ALL_EVIDENCE));
-        let text = ending(&done, &success, ALL_EVIDENCE);
+        assert_screen("ending", |_| text_after_3_min_12_s(&done, &success, ALL_EVIDENCE));
+
+        let text = text_after_3_min_12_s(&done, &success, ALL_EVIDENCE);
         assert!(text.starts_with("done in 3 min 12 s: "), "{text}");
         assert_eq!(text.lines().count(), 2, "one line for the result, and one for its verification: {text}");
     }
 
     #[test]
     fn stop_on_request_matches_snapshots() {
-        let interrupted = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
+        let interrupted = replayed_journal("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let end = stop_of(&interrupted, StopReason::Cancelled, "on request, without an undo", Vec::new());
-        assert_screen("stop_on_request", |_| ending(&interrupted, &end, ALL_EVIDENCE));
+        assert_screen("stop_on_request", |_| text_after_3_min_12_s(&interrupted, &end, ALL_EVIDENCE));
     }
 
     #[test]
     fn long_evidence_of_a_stall_is_shortened_to_fit_the_terminal() {
-        let interrupted = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
+        let interrupted = replayed_journal("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
 
         // Thirty lines of evidence are too many for a small terminal.
         let first_range_id = 60;
@@ -287,7 +287,9 @@ mod tests {
         let end = stop_of(&interrupted, StopReason::Stalled, message, ranges);
         assert_screen("stop_stalled", |size| {
             let lines_left_free = 1;
-            render_to_fit(Some(size), lines_left_free, |evidence| ending(&interrupted, &end, evidence))
+            render_to_fit(Some(size), lines_left_free, |evidence| {
+                text_after_3_min_12_s(&interrupted, &end, evidence)
+            })
         });
     }
 

@@ -47,13 +47,13 @@ fn undo_and_result_texts(undone: &[String], recommissioned: &[NodeId]) -> [Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen};
+    use crate::screen::tests::{ALL_RECORDS, assert_screen, replayed_journal};
 
     #[test]
     fn recommission_output_matches_snapshots() {
         // The journal is of a scale-in of node 5 that was undone. Its end lists the changes that were taken
         // back.
-        let ledger = a_ledger("memory/journal-undone.jsonl", ALL_RECORDS);
+        let ledger = replayed_journal("memory/journal-undone.jsonl", ALL_RECORDS);
         let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
             panic!("{:?}", ledger.ended)
         };

@@ -41,11 +41,11 @@ pub(crate) fn a_plan(name: &str) -> Plan {
     Plan::from_json(&sample(name)).unwrap()
 }
 
-/// Makes `a_ledger` replay a whole journal.
+/// Makes `replayed_journal` replay a whole journal.
 pub(crate) const ALL_RECORDS: usize = usize::MAX;
 
 /// Replays up to `records` records of a sample journal.
-pub(crate) fn a_ledger(name: &str, records: usize) -> Ledger {
+pub(crate) fn replayed_journal(name: &str, records: usize) -> Ledger {
     let all = decode(&sample(name)).unwrap();
     Ledger::replay(all.iter().take(records).map(|r| &r.record)).unwrap()
 }
@@ -155,10 +155,8 @@ fn confirmation_prompt_with_many_findings_matches_snapshots() {
     assert_prompt_matches_snapshots("question_much_to_know", &plan);
 }
 
-/// Uses the findings of removing three of five nodes. They are literals, so that rewording a check does not
-/// change the snapshot.
-#[test]
-fn refusals_match_snapshots() {
+/// The findings are literals, so that rewording a check does not change the snapshots.
+fn findings_of_removing_three_of_five_nodes() -> Vec<Finding> {
     let finding = |check: &str, severity, message: &str, evidence: &[&str], cure: &str| {
         let finding = Finding::new(check, severity, message).cure(cure);
         Finding { evidence: evidence.iter().map(|line| (*line).to_owned()).collect(), ..finding }
@@ -207,49 +205,65 @@ fn refusals_match_snapshots() {
     let general_notes = 7;
     findings
         .extend((0..general_notes).map(|_| Finding::new("note-disk", Severity::Info, "disk usage may rise")));
+    findings
+}
 
+fn refusal_text(findings: &[Finding], size: Size) -> String {
     let names = Names::of_plan(&a_plan("lab/plan-scale-in.json"));
     let change = Change::new(Vec::new(), vec![NodeId(3), NodeId(4), NodeId(5)]);
     let title = change.summary(|id| names.of_node(*id));
 
-    let screen = |findings: &[Finding], size: Size| {
-        let commands = ["kwscale plan replace n4 --with n7 --cluster orders.toml".to_owned()];
-        let checked = Checked {
-            title: &title,
-            findings,
-            commands: &commands,
-            forecast: &[],
-            names: &names,
-            verbose: false,
-            room: Some(size),
-        };
-        let lines_for_prompt = 1;
-        render_to_fit(Some(size), lines_for_prompt, |evidence| checked.text(evidence))
+    let commands = ["kwscale plan replace n4 --with n7 --cluster orders.toml".to_owned()];
+    let checked = Checked {
+        title: &title,
+        findings,
+        commands: &commands,
+        forecast: &[],
+        names: &names,
+        verbose: false,
+        room: Some(size),
     };
-
-    assert_screen("refusal", |size| screen(&findings, size));
-    let many: Vec<Finding> = std::iter::repeat_n(findings, 4).flatten().collect();
-    assert_screen("refusal_for_many_reasons", |size| screen(&many, size));
+    let lines_for_prompt = 1;
+    render_to_fit(Some(size), lines_for_prompt, |evidence| checked.text(evidence))
 }
 
 #[test]
-fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
-    let five_members = five_live_members();
-    let names = Names::from_observation(&five_members, &a_plan("lab/plan-scale-in.json").request.inventory);
+fn refusal_matches_snapshots() {
+    let findings = findings_of_removing_three_of_five_nodes();
+    assert_screen("refusal", |size| refusal_text(&findings, size));
+}
+
+#[test]
+fn refusal_with_many_findings_matches_snapshots() {
+    let findings = findings_of_removing_three_of_five_nodes();
+    let many: Vec<Finding> = std::iter::repeat_n(findings, 4).flatten().collect();
+    assert_screen("refusal_for_many_reasons", |size| refusal_text(&many, size));
+}
+
+fn names_of_five_members() -> Names {
+    Names::from_observation(&five_live_members(), &a_plan("lab/plan-scale-in.json").request.inventory)
+}
+
+#[test]
+fn ok_to_stop_answers_match_snapshots() {
+    let yes = ok_to_stop(&five_live_members(), &[NodeId(4)]);
+    assert_screen("ok_to_stop_yes", |_| answer(&yes, &names_of_five_members()));
+
+    // If two members stopped, some ranges would lose their quorum.
+    let no = ok_to_stop(&five_live_members(), &[NodeId(3), NodeId(4)]);
+    assert_screen("ok_to_stop_no", |_| answer(&no, &names_of_five_members()));
+}
+
+#[test]
+fn safe_to_wipe_answers_match_snapshots() {
     let node_5_removed = Observation::from_json(&sample("memory/observation-clear-data.json")).unwrap();
     let no_details = Default::default();
-    let nodes = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
 
-    for (name, given) in [
-        // One member may stop. Two may not, because some ranges would lose their quorum.
-        ("ok_to_stop_yes", ok_to_stop(&five_members, &nodes(&[4]))),
-        ("ok_to_stop_no", ok_to_stop(&five_members, &nodes(&[3, 4]))),
-        // A removed node may be wiped, but a member may not.
-        ("safe_to_wipe_yes", safe_to_wipe_with(&node_5_removed, &no_details, &nodes(&[5]))),
-        ("safe_to_wipe_no", safe_to_wipe_with(&five_members, &no_details, &nodes(&[4]))),
-    ] {
-        assert_screen(name, |_| answer(&given, &names));
-    }
+    let for_a_removed_node = safe_to_wipe_with(&node_5_removed, &no_details, &[NodeId(5)]);
+    assert_screen("safe_to_wipe_yes", |_| answer(&for_a_removed_node, &names_of_five_members()));
+
+    let for_a_member = safe_to_wipe_with(&five_live_members(), &no_details, &[NodeId(4)]);
+    assert_screen("safe_to_wipe_no", |_| answer(&for_a_member, &names_of_five_members()));
 }
 
 fn five_live_members() -> Observation {

@@ -157,7 +157,7 @@ pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{ALL_RECORDS, NO_JOURNAL_OPTION, a_ledger, assert_screen, global};
+    use crate::screen::tests::{ALL_RECORDS, NO_JOURNAL_OPTION, assert_screen, global, replayed_journal};
 
     /// If a member is down already, the warning says that the danger exists now, and not "If a member …".
     #[test]
@@ -172,20 +172,20 @@ mod tests {
     }
 
     /// KWDB removes live replicas if a member fails while ranges drop replicas, for example from five to
-    /// three. A plan records that they will drop some with a finding of the check `factor-shrinks`.
+    /// three. The plan of such a scale-in has the finding `factor-shrinks`.
     #[test]
     fn interrupted_scale_in_gets_a_warning_only_if_ranges_drop_replicas() {
         // This journal ends while a node is decommissioning.
-        let mut ledger = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
-        let mut warning_with_finding = |check: &str| {
+        let mut ledger = replayed_journal("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
+        let mut warning_if_all_findings_are = |check: &str| {
             for finding in &mut std::sync::Arc::make_mut(&mut ledger.plan).findings {
                 finding.check = check.to_owned();
             }
             warning_from_journal(&ledger)
         };
 
-        assert!(warning_with_finding("factor-shrinks").is_some());
-        assert!(warning_with_finding("another-check").is_none());
+        assert!(warning_if_all_findings_are("factor-shrinks").is_some());
+        assert!(warning_if_all_findings_are("another-check").is_none());
     }
 
     #[test]

@@ -222,8 +222,17 @@ mod tests {
     fn escapes_terminal_control_characters() {
         let name = "n5\u{1b}[2J\r\u{9b}1mroot\u{7f}\u{202e}";
         assert_eq!(safe(name), "n5\\u001b[2J\\u000d\\u009b1mroot\\u007f\\u202e");
+    }
+
+    #[test]
+    fn escaping_keeps_chinese_text_tabs_and_newlines() {
         assert_eq!(safe("region=华北\tz\n"), "region=华北\tz\n");
-        // serde leaves some control characters unescaped. Escaping them must not change the JSON value.
+    }
+
+    #[test]
+    fn escaping_json_does_not_change_its_value() {
+        let name = "n5\u{1b}[2J\r\u{9b}1mroot\u{7f}\u{202e}";
+        // serde leaves some of these control characters unescaped.
         let json = serde_json::to_string(name).unwrap();
         assert_eq!(serde_json::from_str::<String>(&safe(&json)).unwrap(), name);
     }
@@ -245,8 +254,10 @@ mod tests {
             "short\n"
         );
         assert_eq!(wrap(text, 34), wrapped);
+    }
 
-        // Each Chinese character takes two columns.
+    #[test]
+    fn wrapping_counts_two_columns_for_a_chinese_character() {
         assert_eq!(wrap("节点 五 已经 停止 运行", 10), "节点 五\n  已经\n  停止\n  运行");
     }
 
@@ -269,8 +280,10 @@ mod tests {
 
         let line = "  kwscale apply --cluster /a/very/long/path/cluster.toml /a/very/long/path/plan.json";
         assert_eq!(wrap(line, 40), line);
+    }
 
-        // Text in backticks is kept together too.
+    #[test]
+    fn wrapping_never_splits_text_in_backticks() {
         assert_eq!(wrap("add a `[[host]] table with` it", 12), "add a\n  `[[host]] table with`\n  it");
     }
 

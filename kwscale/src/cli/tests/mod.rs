@@ -12,15 +12,17 @@ fn clap_definition_is_valid() {
 }
 
 #[test]
-fn accepts_options_after_the_subcommand() {
+fn parses_a_scale_in_whose_options_follow_its_nodes() {
     let line =
         "kwscale plan scale-in 4 n2 -o p.json --wait-healthy 30s --format json --cluster c.toml --drain";
     let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+
     assert_eq!(cli.global.format, Format::Json);
     let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
     assert_eq!(options.wait_healthy, Some(SignedDuration::from_secs(30)));
     assert!(options.drain);
     assert!(options.options().await_balance, "an option that is not given keeps its default");
+
     let Goal::ScaleIn { nodes } = change.operation() else { panic!("not a scale-in") };
     assert_eq!(nodes, [NodeRef::parse("4"), NodeRef::Host("n2".into())]);
 }
@@ -47,7 +49,7 @@ const OPTIONS_FOR_JOINING: [&str; 4] =
 const OPTIONS_FOR_LEAVING: [&str; 3] = ["--finish leave-drained", "--drain", "--batch 2"];
 
 /// Returns the exit code and the message, if `option` is rejected because it has no effect on `change`.
-fn refusal(change: &str, option: &str) -> Option<(Exit, String)> {
+fn no_effect_error(change: &str, option: &str) -> Option<(Exit, String)> {
     let cli = Cli::try_parse_from(format!("kwscale plan {change} {option}").split_whitespace()).unwrap();
     let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
     options.reject_ineffective(&change).err().map(|failure| (failure.exit, failure.message))
@@ -60,7 +62,7 @@ fn rejects_options_that_have_no_effect_on_the_change() {
         ("scale-out n5", "scale-out, in which no node leaves", &OPTIONS_FOR_LEAVING[..]),
     ] {
         for option in ineffective {
-            let (exit, message) = refusal(change, option).unwrap();
+            let (exit, message) = no_effect_error(change, option).unwrap();
             let name = option.split(' ').next().unwrap();
             assert_eq!(exit, Exit::Usage);
             assert!(message.starts_with(&format!("{name} has no effect")), "{message}");
@@ -71,29 +73,31 @@ fn rejects_options_that_have_no_effect_on_the_change() {
 
 #[test]
 fn one_message_names_all_options_that_have_no_effect() {
-    let (_, message) = refusal("scale-in 4", "--wipe-old-data --certificates issue").unwrap();
+    let (_, message) = no_effect_error("scale-in 4", "--wipe-old-data --certificates issue").unwrap();
     assert!(message.starts_with("--certificates and --wipe-old-data have no effect"), "{message}");
 }
 
 #[test]
 fn accepts_options_that_have_an_effect_on_the_change() {
     for option in OPTIONS_FOR_JOINING.iter().chain(&OPTIONS_FOR_LEAVING) {
-        assert_eq!(refusal("replace 4 --with n5", option), None);
+        assert_eq!(no_effect_error("replace 4 --with n5", option), None);
     }
     for option in OPTIONS_FOR_JOINING {
-        assert_eq!(refusal("scale-out n5", option), None);
+        assert_eq!(no_effect_error("scale-out n5", option), None);
     }
     for option in OPTIONS_FOR_LEAVING {
-        assert_eq!(refusal("scale-in 4", option), None);
+        assert_eq!(no_effect_error("scale-in 4", option), None);
     }
 }
 
 #[test]
-fn accepts_general_options_and_default_values_in_a_scale_in_or_scale_out() {
-    // The first two options apply to any change. The last two only repeat the defaults.
-    let accepted_everywhere = "--redistribution off --pace full --certificates present --finish stop";
-    assert_eq!(refusal("scale-in 4", accepted_everywhere), None);
-    assert_eq!(refusal("scale-out n5", accepted_everywhere), None);
+fn accepts_options_that_apply_to_any_change_or_repeat_a_default() {
+    let for_any_change = "--redistribution off --pace full";
+    let defaults = "--certificates present --finish stop";
+    let options = format!("{for_any_change} {defaults}");
+
+    assert_eq!(no_effect_error("scale-in 4", &options), None);
+    assert_eq!(no_effect_error("scale-out n5", &options), None);
 }
 
 #[test]

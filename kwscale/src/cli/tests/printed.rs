@@ -13,7 +13,7 @@ use crate::property;
 use crate::when::{clock, date_and_time, until};
 
 /// Returns the values of a duration in each table of `cluster.toml` that has one.
-fn three_deadlines_read_from_cluster_toml(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
+fn read_as_sql_hook_and_policy_deadlines(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
     let file = dir.join("cluster.toml");
     let tables = format!(
         "
@@ -55,7 +55,7 @@ proptest! {
             let read = request::wait(&text).unwrap();
             prop_assert!((read - duration).abs() <= duration / 4, "{text} is {read}");
 
-            prop_assert_eq!(three_deadlines_read_from_cluster_toml(dir.path(), &text), [Some(read); 3]);
+            prop_assert_eq!(read_as_sql_hook_and_policy_deadlines(dir.path(), &text), [Some(read); 3]);
             prop_assert!(until(&text).is_ok(), "--until takes a duration too");
         }
     }

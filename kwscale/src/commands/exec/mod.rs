@@ -143,16 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_files_are_usage_errors_with_advice() {
+    fn each_kind_of_missing_input_file_is_a_usage_error_with_advice() {
         let missing = Path::new("/nonexistent/file");
-        let cases = [
+        let failures = [
             read_to_limit("the script", missing).err(),
             read_with_mode("the file", missing).err(),
             must_be_readable("the key file", missing).err(),
             host_keys(&[missing.to_owned()]).err(),
             hosts_file::read(missing).err(),
         ];
-        for failure in cases {
+        for failure in failures {
             let failure = failure.unwrap();
             assert_eq!(failure.exit, Exit::Usage);
             let text = failure.to_string();
@@ -181,12 +181,19 @@ mod tests {
     }
 
     #[test]
-    fn files_other_than_the_script_must_not_be_pipes() {
+    fn file_to_copy_must_not_be_a_pipe() {
         let dir = tempfile::tempdir().unwrap();
         let pipe = create_pipe_in(dir.path());
 
         let failure = read_with_mode("the file", &pipe).unwrap_err().to_string();
         assert!(failure.contains("pipe is not a regular file"), "{failure}");
+    }
+
+    #[test]
+    fn key_and_known_hosts_files_must_not_be_pipes() {
+        let dir = tempfile::tempdir().unwrap();
+        let pipe = create_pipe_in(dir.path());
+
         for what in ["the key file", "the known_hosts file"] {
             let failure = must_be_readable(what, &pipe).unwrap_err();
             assert_eq!(failure.exit, Exit::Usage);

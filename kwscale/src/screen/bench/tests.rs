@@ -21,6 +21,8 @@ const UNMEASURED: Percentiles = Percentiles {
 
 #[test]
 fn scale_in_report_has_a_ratio_under_each_time_that_both_methods_have() {
+    // The fields that end in `_s` are times. The commands of KWDB's manual (`documented`) have no
+    // `noticed_s`, so only that column must lack a ratio.
     let documented = scale_in::Measurement {
         empty_s: Some(100.0),
         noticed_s: None,

@@ -199,17 +199,17 @@ async fn operation_counts_as_running_while_another_process_holds_its_lock() {
     let cluster = cluster_with_journals(&world, vec![records], lock.clone()).await;
 
     // The journal records no end, so only the lock tells a running operation from an interrupted one.
-    let state = async || cluster.history().await.unwrap().get(OUR_JOURNAL).unwrap().why();
+    let why_not_finished = async || cluster.history().await.unwrap().get(OUR_JOURNAL).unwrap().why();
 
     // The lock's label names the plan, which ties its holder to that journal.
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
-    assert_eq!(state().await, Some(Why::Running));
-    assert!(cluster.unfinished().await.unwrap().is_empty(), "a running operation must not be listed");
+    assert_eq!(why_not_finished().await, Some(Why::Running));
+    assert!(cluster.unfinished().await.unwrap().is_empty(), "it runs, so it needs no resume");
 
-    // Another change is told to wait first.
+    // `first` is the cure that must precede another change: to wait for the running one.
     let before_another_change = cluster.review(Change::remove(["n1"])).await.unwrap().first;
     assert!(matches!(before_another_change, Some(Cure::Wait(_))));
 
     drop(held);
-    assert_eq!(state().await, Some(Why::Interrupted));
+    assert_eq!(why_not_finished().await, Some(Why::Interrupted));
 }
