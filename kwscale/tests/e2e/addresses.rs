@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, REFUSED, STEP_AFTER_MARK, TestLab, USAGE, with_host_line};
+use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, TestLab, USAGE, with_host_line};
 
 const SPEED: u32 = 40;
 const DEAD_SEED: &str = "127.0.0.1:1";
@@ -18,12 +18,13 @@ fn without_hosts(text: &str) -> &str {
     text.split("[[host]]").next().unwrap()
 }
 
-/// If no remaining member is a seed, one is found through a leaving seed, a configured host, or the plan in
-/// the journal.
+/// The seeds are the addresses in `cluster.toml` at which `kwscale` first contacts the cluster. If none
+/// belongs to a remaining member, it finds one through a leaving seed, a configured host, or the plan in the
+/// journal.
 pub(crate) fn finds_a_member_although_the_seeds_are_gone(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "10"]);
-    lab.control("rpc");
-    lab.slow_the_stop();
+    lab.set_control("rpc");
+    lab.delay_the_stop_of_empty_nodes();
 
     unusable_seeds_are_named_and_skipped(&lab);
     resume_finds_a_member_in_the_journal(case, &lab);
@@ -59,7 +60,7 @@ fn resume_finds_a_member_in_the_journal(case: &Case, lab: &TestLab<'_>) {
     {
         let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
         let running = lab.start(&["apply", &plan, "--yes"]);
-        case.until("the node is marked", 60, || running.stderr().contains(STEP_AFTER_MARK));
+        case.until("the node is marked", 60, || running.stderr().contains(STEP_THAT_EMPTIES_THE_NODE));
         running.signal(Signal::KILL);
         running.end(case);
 

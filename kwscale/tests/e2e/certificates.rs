@@ -154,15 +154,18 @@ fn chmod(path: impl AsRef<Path>, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
+/// `--certificates issue` signs the new host's certificates where the CA's key is. `--certificates archive`
+/// copies that key to the new host instead.
 pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: &Case) {
     let scene = Scene::new(case);
     let n4_certs = scene.add_host_with_certs_dir();
     let other_ca = scene.lab.path("other");
 
+    // The first step also creates a foreign CA in the directory `other_ca`.
     missing_or_foreign_ca_is_refused(&scene, &other_ca);
     key_of_another_ca_is_refused(&scene, &other_ca);
     missing_program_is_refused_only_for_issue(&scene);
-    assert!(!n4_certs.exists(), "a plan or check has created the directory");
+    assert!(!n4_certs.exists(), "plans and checks must not create the directory");
 
     issue_moves_foreign_files_aside(&scene, &n4_certs, &other_ca);
     archive_copies_the_ca_key(&scene);
@@ -431,6 +434,7 @@ pub(crate) fn scale_out_works_after_the_ca_is_rotated(case: &Case) {
     kwbase_cert("create-client", &["root"]);
     case.until("the members take the new certificates", 20, || lab.try_status().is_some());
 
+    // The checks look for damaged keys on the members' hosts, where the old CA's key still lies.
     let checked = lab.kwscale(&["check", "scale-out", "n4", "--wait-healthy", "90s"]).exit(0);
     assert!(!checked.stdout.contains("damaged"), "the key of the old CA must not count as damaged");
     lab.change(&["scale-out", "n4"]);

@@ -139,6 +139,7 @@ pub(crate) fn scales_a_secure_cluster_out_and_in(case: &Case) {
 pub(crate) fn scale_in_removes_two_of_six_nodes_at_once(case: &Case) {
     let lab = case.lab(6, SPEED, &["--ranges", "10"]);
     let plan = lab.plan(&["scale-in", "5", "n6"]);
+    // To mark a node is to begin its decommission. One step marks both.
     lab.kwscale(&["show", &plan]).exit(0).says(&["mark n5 (node 5) and n6 (node 6)"]);
 
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
@@ -165,14 +166,17 @@ pub(crate) fn batch_of_one_removes_two_nodes_in_turn(case: &Case) {
     let order = ["mark node 4", "stop node 4", "mark node 5", "stop node 5"].map(line_number_of);
     assert!(order.is_sorted(), "{order:?}\n{}", applied.stderr);
 
-    let outcome = applied.json();
-    assert_eq!(outcome["stopped"], serde_json::json!([4, 5]));
-    // `means` says how the nodes were controlled: by "the admin RPC" or "the command line".
-    assert!(outcome["means"].as_str().unwrap().starts_with("the "), "{outcome}");
+    assert_result_names_the_stopped_nodes_and_how_they_were_controlled(&applied.json());
 
     let status = lab.status();
     assert_eq!((status.members(), status.class(4), status.class(5)), (vec![1, 2, 3], "removed", "removed"));
     assert!(status.are_ranges_healthy());
+}
+
+fn assert_result_names_the_stopped_nodes_and_how_they_were_controlled(outcome: &serde_json::Value) {
+    assert_eq!(outcome["stopped"], serde_json::json!([4, 5]));
+    // `means` says how the nodes were controlled: by "the admin RPC" or "the command line".
+    assert!(outcome["means"].as_str().unwrap().starts_with("the "), "{outcome}");
 }
 
 pub(crate) fn scale_in_from_five_nodes_reports_fewer_system_replicas(case: &Case) {
@@ -231,6 +235,8 @@ pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
 }
 
+/// `--finish leave-drained` leaves the emptied node running. `--redistribution` turns the rebalancing of
+/// time-series ranges off, either during the scale-in (`off-during`) or for good (`off`).
 pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
     scale_in_leaves_n4_running_and_restores_redistribution(&lab);

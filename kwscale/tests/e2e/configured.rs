@@ -79,12 +79,14 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     let lab = configured_lab(case);
     init_detects_the_settings_of_the_lab(&lab);
 
-    // Add and remove a host with each way to control and to stop a node.
+    // Add and remove a host with each combination of two keys of `cluster.toml`. `control` chooses between
+    // the admin RPC and `kwbase` commands. `owner` stops a node by telling it to quit, or by a signal to its
+    // pid.
     for (control, owner) in
         [("rpc", "quit"), ("rpc", "pid"), ("command-line", "quit"), ("command-line", "pid")]
     {
         let host = add_host(&lab);
-        lab.control(control);
+        lab.set_control(control);
         lab.rewrite(|text| with_host_line(&text, &host, &format!(r#"owner = "{owner}""#)));
 
         lab.change(&["scale-out", &host, "--no-await-balance"]);
@@ -93,12 +95,12 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
         assert!(status.members() == [1, 2, 3] && status.are_ranges_healthy(), "{control}, {owner}");
     }
 
-    lab.control("auto");
+    lab.set_control("auto");
     lab.change(&["replace", "n3", "--with", &add_host(&lab), "--no-await-balance"]);
 
     // Remove a dead node, after adding one so that three remain.
     lab.change(&["scale-out", &add_host(&lab), "--no-await-balance"]);
-    lab.await_store_gossip(SPEED);
+    lab.wait_until_members_know_all_stores(SPEED);
     lab.lab_command("kill", &["n2"]);
     case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
 

@@ -28,8 +28,9 @@ pub(crate) fn keeps_the_desired_members_although_one_of_two_instances_is_killed(
     for _spare in ["n5", "n6"] {
         lab.lab_command("add", &[]);
     }
+    // Only real nodes store rows. On those, clients write throughout, and no row may be missing at the end.
     let clients = case.real.is_some().then(|| Clients::start(&lab));
-    lab.await_store_gossip(SPEED);
+    lab.wait_until_members_know_all_stores(SPEED);
 
     // Two instances of the service share a lock and their journals in PostgreSQL.
     fs::write(lab.inside("password"), PASSWORD).unwrap();
@@ -71,7 +72,8 @@ pub(crate) fn keeps_the_desired_members_although_one_of_two_instances_is_killed(
     assert_eq!(Vec::from_iter(results), ["done"; 3], "the replacement, the scale-out and the scale-in");
 
     if let Some(clients) = clients {
-        println!("{} rows of each kind can be read", clients.stop_and_prove(&lab));
+        let rows = clients.stop_and_verify_rows(&lab);
+        println!("{rows} rows of each kind can be read");
     }
 }
 
@@ -101,7 +103,7 @@ fn assert_n3_is_fenced_and_replaced_after(case: &Case, disable_n3: impl Fn(&Test
 
     let lab = case.lab(3, FENCING_SPEED, &["--ranges", "5", "--hosts", "netns"]);
     let clients = case.real.is_some().then(|| Clients::start(&lab));
-    lab.await_store_gossip(FENCING_SPEED);
+    lab.wait_until_members_know_all_stores(FENCING_SPEED);
 
     set_desired_members(&lab, "n1 n2 n3");
     let mut instance = start_instance(case, &lab.cluster_file());
@@ -123,7 +125,7 @@ fn assert_n3_is_fenced_and_replaced_after(case: &Case, disable_n3: impl Fn(&Test
     );
 
     if let Some(clients) = clients {
-        println!("all {} rows of each kind are kept", clients.stop_and_prove(&lab));
+        println!("all {} rows of each kind are kept", clients.stop_and_verify_rows(&lab));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Disks that are full or read-only, and time-series disks that are mounted, linked, or set with
 //! `--ts-store`.
 
-use crate::netns::{can_create_hosts, on, up};
+use crate::netns::{can_create_hosts, lab_of_four_hosts, on};
 use crate::support::{Case, REFUSED, TestLab, with_host_line};
 
 const SPEED: u32 = 40;
@@ -14,19 +14,23 @@ pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
     if !can_create_hosts("scale_in_is_refused_if_time_series_disks_are_full") {
         return;
     }
-    let lab = up(case, &[]);
+    let lab = lab_of_four_hosts(case, &[]);
 
     mount_full_disks(&lab);
     refusal_names_each_full_disk(&lab);
 
-    // The file `rows` fills each disk. Without it, the scale-in can be planned.
-    for (node, directory) in TIME_SERIES_DIRS {
-        on(&lab, &format!("n{node}"), &["rm", &format!("{directory}/rows")]);
-    }
+    free_the_disks(&lab);
+    // `plan` panics at a refusal.
     lab.plan(&["scale-in", "n4"]);
 
     // This shares the lab, which is slow to start.
     status_diagnoses_the_disk_of_a_dead_node(case, &lab);
+}
+
+fn free_the_disks(lab: &TestLab<'_>) {
+    for (node, directory) in TIME_SERIES_DIRS {
+        on(lab, &format!("n{node}"), &["rm", &format!("{directory}/rows")]);
+    }
 }
 
 fn mount_full_disks(lab: &TestLab<'_>) {
@@ -86,7 +90,9 @@ pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case:
     assert!(!lab.kwscale(&check).exit(0).stdout.contains("--ts-store"));
 
     // The configuration lacks n4's time-series store, or names another.
-    for wrong in ["", &ts_store_line.replace("/ts\"", "/elsewhere\"")] {
+    let no_line = "";
+    let other_line = ts_store_line.replace(&ts_store, &lab.path("elsewhere"));
+    for wrong in [no_line, &other_line] {
         let file = lab.edited("wrong.toml", |text| text.replace(&ts_store_line, wrong));
         lab.kwscale_with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={ts_store}")]);
     }

@@ -109,10 +109,12 @@ pub(crate) fn exec_runs_scripts_and_copies_files_on_every_host(case: &Case) {
     json_has_a_line_for_each_host_and_round(&fleet);
     invalid_utf8_is_replaced_and_control_characters_are_escaped(&fleet);
 
+    // The next step creates this named pipe. It also copies to a file whose name contains
+    // `$(cd; touch canary)`.
     let pipe = fleet.path("pipe");
     put_replaces_only_regular_files(&fleet, &pipe);
     script_can_come_from_a_pipe(&fleet, pipe);
-    assert!(!fleet.canary().exists(), "the name of a target was executed");
+    assert!(!fleet.canary().exists(), "a file's name must not be executed");
 }
 
 fn rounds_share_one_connection(fleet: &Fleet<'_>) {
@@ -320,17 +322,19 @@ fn missing_and_empty_files_are_named(fleet: &Fleet<'_>, script: &str) {
 pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program);
+
+    // Each injected command would create the file `canary`.
     let canary = fleet.canary().display().to_string();
     let touch = format!("touch {canary}");
     let script = fleet.write("script $(cd; touch canary) 'x'", &touch);
 
     malicious_host_names_are_rejected_before_any_login(&fleet, &touch, &script);
     changed_and_unknown_host_keys_are_refused(&fleet, &script);
-    assert!(!fleet.canary().exists(), "a rejected command was executed");
+    assert!(!fleet.canary().exists(), "a rejected command must not run");
 
     arguments_and_scripts_arrive_unchanged(&fleet, &touch);
     malformed_programs_and_targets_are_rejected(&fleet, &script);
-    assert!(!fleet.canary().exists(), "something was executed");
+    assert!(!fleet.canary().exists(), "no injected command may run");
 
     // Control: the script does create the canary when it is really run.
     fleet.exec("127.0.0.1\n", &["--script", &script]).exit(0);
@@ -506,6 +510,37 @@ fn exit_codes(out: &Out) -> std::collections::BTreeMap<String, i64> {
 pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program);
+    write_ssh_config_for_the_host_far(&fleet);
+
+    // The host `near` is local, and `far` is reached over SSH.
+    let text = format!(
+        r#"[ssh]
+config = "ssh_config"
+[cluster]
+secure = false
+{near}{far}transport = "ssh"
+"#,
+        near = host_table("near", 1),
+        far = host_table("far", 2)
+    );
+    let cluster = fleet.write("cluster.toml", text);
+
+    // sshd sets `SSH_CONNECTION`, so the script prints an empty line on a local host.
+    let script = fleet.write("script", "echo \"${SSH_CONNECTION:+over ssh}\"\n");
+
+    let out = case.kwscale(&["--cluster", &cluster, "exec", "--script", &script]).exit(0);
+    assert!(out.stdout.contains("far: over ssh\n") && out.stdout.contains("near: \n"), "{}", out.stdout);
+
+    // The remaining steps put mistakes into this configuration.
+    let two_rounds = ["--cluster", &cluster, "exec", "--script", &script, "--rounds", "2"];
+    add_unusable_hosts(&fleet);
+    unusable_hosts_do_not_affect_the_others(case, &two_rounds);
+    hosts_command_names_the_unusable_hosts(case, &cluster);
+    malformed_ssh_config_is_reported_once_and_nothing_runs(&fleet, &two_rounds);
+    missing_cluster_toml_suggests_a_hosts_file(case, &fleet, &script);
+}
+
+fn write_ssh_config_for_the_host_far(fleet: &Fleet<'_>) {
     let config = format!(
         r"Host far
   HostName 127.0.0.1
@@ -522,30 +557,6 @@ pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
         known_hosts = fleet.path("known"),
     );
     fleet.write("ssh_config", config);
-
-    // The host `near` is local, and `far` is reached over SSH.
-    let text = format!(
-        r#"[ssh]
-config = "ssh_config"
-[cluster]
-secure = false
-{near}{far}transport = "ssh"
-"#,
-        near = host_table("near", 1),
-        far = host_table("far", 2)
-    );
-    let cluster = fleet.write("cluster.toml", text);
-    let script = fleet.write("script", "echo \"${SSH_CONNECTION:+over ssh}\"\n");
-
-    let out = case.kwscale(&["--cluster", &cluster, "exec", "--script", &script]).exit(0);
-    assert!(out.stdout.contains("far: over ssh\n") && out.stdout.contains("near: \n"), "{}", out.stdout);
-
-    let two_rounds = ["--cluster", &cluster, "exec", "--script", &script, "--rounds", "2"];
-    add_unusable_hosts(&fleet);
-    unusable_hosts_do_not_affect_the_others(case, &two_rounds);
-    hosts_command_names_the_unusable_hosts(case, &cluster);
-    malformed_ssh_config_is_reported_once_and_nothing_runs(&fleet, &two_rounds);
-    missing_cluster_toml_suggests_a_hosts_file(case, &fleet, &script);
 }
 
 fn hosts_command_names_the_unusable_hosts(case: &Case, cluster: &str) {

@@ -16,10 +16,11 @@ enum Verdict {
     Refused { shown_as: &'static str },
 }
 
-/// The members run with the default of 500 ms. Host d1 has a unit, d2 has a container, and d3 is started as a
-/// plain process.
+/// The members run with the default of 500 ms. Of the new hosts, d1 starts its node with a systemd unit, d2
+/// in a container, and d3 as a plain process.
 pub(crate) async fn different_max_offset_is_refused_wherever_it_is_set() {
-    let bench = Bench::adjusted(3, |name, standin, _| standin.container = name == "d2");
+    let new_hosts = 3;
+    let bench = Bench::adjusted(new_hosts, |name, host, _| host.container = name == "d2");
     hosts_without_an_offset_are_accepted(&bench);
 
     // The checks read d1's environment file. Add a password to it, which no output below may show.

@@ -9,37 +9,36 @@ const SPEED: u32 = 20;
 /// Starts a lab, and waits until its members know each other's stores. A member that does not know a store,
 /// such as a new one, delays the repair until that store counts as dead: two minutes here, half an hour by
 /// default.
-fn lab_with_known_stores<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
+fn settled_lab_of_four_nodes<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     let lab = case.lab(4, SPEED, more);
     lab.sql(&["SET CLUSTER SETTING server.time_until_store_dead = '2m'"]);
-    lab.await_store_gossip(SPEED);
+    lab.wait_until_members_know_all_stores(SPEED);
     lab
 }
 
 /// Kills a node, and waits until the cluster considers it dead.
 #[track_caller]
-fn kill_and_await_death(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
-    lab.lab_command("kill", &[host]);
+fn kill_node_and_await_its_death(case: &Case, lab: &TestLab<'_>, node: u64) {
+    lab.lab_command("kill", &[&format!("n{node}")]);
     // If the dead node held leases, a real cluster cannot be read until they expire.
     case.until("the node is dead", 60, || {
         lab.try_status().is_some_and(|status| status.class(node) == "dead")
     });
 }
 
-/// Replaces one dead node with the configured `control`, then removes another with `control =
-/// "command-line"`.
+/// The replacement may use the admin RPC. The removal uses only `kwbase` commands.
 pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
-    let lab = lab_with_known_stores(case, &["--ranges", "12"]);
+    let lab = settled_lab_of_four_nodes(case, &["--ranges", "12"]);
     lab.lab_command("add", &[]);
-    kill_and_await_death(case, &lab, "n4", 4);
+    kill_node_and_await_its_death(case, &lab, 4);
 
     refusal_suggests_gone(case, &lab);
     gone_is_refused_for_a_running_node_and_with_drain(&lab);
     replace_dead_n4_with_n5(&lab);
     restarted_n4_is_reported_as_empty_but_running(case, &lab);
 
-    lab.control("command-line");
-    kill_and_await_death(case, &lab, "n5", 5);
+    lab.set_control("command-line");
+    kill_node_and_await_its_death(case, &lab, 5);
     remove_dead_n5_despite_a_damaged_journal(&lab);
 }
 
@@ -106,8 +105,8 @@ fn assert_working_suggestions(case: &Case, lab: &TestLab<'_>, change: &[&str], c
 }
 
 pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
-    let lab = lab_with_known_stores(case, &["--secure", "--ranges", "40"]);
-    kill_and_await_death(case, &lab, "n4", 4);
+    let lab = settled_lab_of_four_nodes(case, &["--secure", "--ranges", "40"]);
+    kill_node_and_await_its_death(case, &lab, 4);
 
     // There is no spare host, so no replacement is suggested.
     let only_the_removal = 1;
@@ -115,12 +114,12 @@ pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
 
     let plan = lab.plan(&["scale-in", "4", "--gone"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("it is marked", 60, || {
+    case.until("the decommission of node 4 begins", 60, || {
         running.assert_running();
         running.stderr().contains("mark node 4, to be removed as dead")
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
+    assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
 
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["never start node 4 again"]);
     let status = lab.status();

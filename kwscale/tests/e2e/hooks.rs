@@ -37,11 +37,12 @@ fn write_script(path: &Path, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
+/// A scale-in of n4 calls its `leaving` hook four times. The hook fails, then times out, then is running when
+/// `kwscale` is killed, and at last succeeds.
 pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     let speed = 40;
     let lab = case.lab(4, speed, &["--secure"]);
-    // `edited` insists on a change, so this copy gets an empty line.
-    let without_hooks = lab.edited("plain.toml", |text| text + "\n");
+    let without_hooks = copy_cluster_toml(&lab);
     write_script(&lab.inside("hook"), HOOK);
     malformed_hooks_are_reported(&lab);
 
@@ -57,9 +58,7 @@ deadline = "3s"
     );
     lab.rewrite(|text| text + &hooks);
     let plan = lab.plan(&["scale-in", "n4"]);
-    lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
-    let missing_program_warning = "hook-programs";
-    assert!(!fs::read_to_string(&plan).unwrap().contains(missing_program_warning));
+    plan_shows_the_hook_and_finds_its_program(&lab, &plan);
 
     // A plan with hooks cannot be applied without them.
     lab.kwscale_with(&without_hooks, &["apply", &plan, "--yes"]).exit(REFUSED).says(&["hooks"]);
@@ -74,6 +73,17 @@ deadline = "3s"
     let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
     let attempts = ["failed", "timed out", "killed", "succeeded"];
     assert_eq!(hook_log(&lab), line("leaving").repeat(attempts.len()) + &line("removed"));
+}
+
+fn copy_cluster_toml(lab: &TestLab<'_>) -> String {
+    // `edited` insists on a change, so this copy gets an empty line.
+    lab.edited("plain.toml", |text| text + "\n")
+}
+
+fn plan_shows_the_hook_and_finds_its_program(lab: &TestLab<'_>, plan: &str) {
+    lab.kwscale(&["show", plan]).exit(0).says(&["run the leaving hook for n4"]);
+    let missing_program_warning = "hook-programs";
+    assert!(!fs::read_to_string(plan).unwrap().contains(missing_program_warning));
 }
 
 fn hook_log(lab: &TestLab<'_>) -> String {

@@ -98,32 +98,42 @@ pub(crate) fn status_fails_quickly_without_a_quorum(case: &Case) {
     assert!(took < Duration::from_secs(14), "{took:?}");
 }
 
-/// Every supported shell gets a completion script, and the one for bash works.
 pub(crate) fn completions_are_generated_for_every_shell(case: &Case) {
     let home = tempfile::tempdir().unwrap();
-    for (shell, word) in [
+    for (shell, typical_text) in [
         ("bash", "complete -F"),
         ("zsh", "#compdef kwscale"),
         ("fish", "complete -c kwscale"),
         ("elvish", "edit:"),
         ("powershell", "Register-ArgumentCompleter"),
     ] {
-        let script = case.kwscale(&["completions", shell]).exit(0).says(&[word, "scale-in"]).stdout;
+        let script = case.kwscale(&["completions", shell]).exit(0).says(&[typical_text, "scale-in"]).stdout;
         fs::write(home.path().join(shell), script).unwrap();
     }
 
+    script_for_bash_completes_subcommands(case, &home);
+    help_says_where_to_install_the_scripts(case);
+    unsupported_shell_is_rejected(case);
+}
+
+fn script_for_bash_completes_subcommands(case: &Case, home: &tempfile::TempDir) {
     // Complete `kwscale plan scale-` in bash.
     let bash = format!(
         "source {}/bash && COMP_WORDS=(kwscale plan scale-) COMP_CWORD=2 && _kwscale kwscale scale- plan && echo \"${{COMPREPLY[@]}}\"",
         home.path().display()
     );
     case.run(std::path::Path::new("bash"), &["-c", &bash]).exit(0).says(&["scale-out", "scale-in"]);
+}
 
+fn help_says_where_to_install_the_scripts(case: &Case) {
     case.kwscale(&["completions", "--help"]).exit(0).says(&["bash-completion/completions/kwscale", "fpath"]);
+}
+
+fn unsupported_shell_is_rejected(case: &Case) {
     case.kwscale(&["completions", "tcsh"]).exit(USAGE).says(&["bash", "fish"]);
 }
 
-pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
+pub(crate) fn mistakes_in_cluster_toml_get_working_cures(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.lab_command("add", &[]);
 

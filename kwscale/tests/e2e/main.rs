@@ -514,7 +514,7 @@ const SLOW: &[Entry] = &[
     ),
     sim_only("exec_uses_the_hosts_in_cluster_toml", exec::exec_uses_the_hosts_in_cluster_toml, NO_CLUSTER),
     both("init_writes_a_working_configuration", init::writes_a_working_configuration),
-    both("init_cures_of_mistakes_in_the_file_work", init::cures_of_mistakes_in_the_file_work),
+    both("init_mistakes_in_cluster_toml_get_working_cures", init::mistakes_in_cluster_toml_get_working_cures),
     both("init_needs_certs_for_a_secure_cluster", init::needs_certs_for_a_secure_cluster),
     sim_only(
         "lab_cluster_starts_and_answers_kwbase_commands",

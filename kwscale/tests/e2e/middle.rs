@@ -21,7 +21,7 @@ fn start_emptying_n5(case: &Case, lab: &TestLab<'_>) -> Running {
     });
 
     let status = lab.status();
-    assert!(status.marked(5) && status.class(5) == "leaving", "node 5 is {}", status.class(5));
+    assert!(status.is_decommissioning(5) && status.class(5) == "leaving", "node 5 is {}", status.class(5));
     assert!(status.node(5).unwrap()["replicas"].as_u64().unwrap() > 0);
     running
 }
@@ -35,7 +35,7 @@ struct BlockedDecommission {
 /// Wraps kwbase, so that a decommission creates `begun` and waits until that file is removed.
 fn block_decommission_commands(lab: &TestLab<'_>) -> BlockedDecommission {
     // Use the command line: an RPC ends with its connection, but a command outlives its caller.
-    lab.control("command-line");
+    lab.set_control("command-line");
 
     let program = lab.inside("bin/kwbase");
     let at_once = lab.inside("bin/kwbase-at-once");
@@ -65,18 +65,20 @@ fn assert_scaled_in(lab: &TestLab<'_>) {
     assert!(status.are_ranges_healthy());
 }
 
+/// Ctrl-C stops `kwscale`, but leaves node 5 marked as decommissioning.
 pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let running = start_emptying_n5(case, &lab);
 
     running.signal(Signal::INT);
     let out = running.end(case).exit(STOPPED).says(&["kwscale resume", "kwscale recommission", "marked"]);
-    assert!(out.stdout.contains(&lab.cluster_file()), "the commands can be copied as they are");
-    assert!(lab.status().marked(5), "the node must stay marked");
+    assert!(out.stdout.contains(&lab.cluster_file()), "the suggested commands must name cluster.toml");
+    assert!(lab.status().is_decommissioning(5), "the node must stay marked");
     lab.kwscale(&["status"]).exit(0).says(&["on request, without an undo", "continue with kwscale resume"]);
 
     another_scale_in_is_refused_unless_n5_is_already_empty(&lab);
 
+    // Without a terminal, `resume` needs `--yes`.
     lab.kwscale(&["resume"]).exit(USAGE).says(&["--yes"]);
     lab.kwscale(&["resume", "--yes"]).exit(0);
     assert_scaled_in(&lab);
@@ -114,7 +116,7 @@ pub(crate) fn second_ctrl_c_exits_with_a_warning_and_the_resume_command(case: &C
 
     // The warning is true: the command outlives `kwscale`, and sets the mark.
     fs::remove_file(&command.begun).unwrap();
-    case.until("node 5 is marked", 60, || command.over.exists() && lab.status().marked(5));
+    case.until("node 5 is marked", 60, || command.over.exists() && lab.status().is_decommissioning(5));
 }
 
 pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
@@ -125,10 +127,7 @@ pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
     let address = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
     let host_flag = format!("--host={address}");
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host_flag]).exit(0);
-
-    running.end(case).exit(NEEDS_PERSON).says(&["recommissioned"]);
-    let status = lab.status();
-    assert_eq!((status.class(5), status.marked(5)), ("member", false));
+    operation_ends_and_n5_is_a_member_again(case, &lab, running);
 
     operator_stops_the_operation_and_recommissions(case, &lab);
 
@@ -137,6 +136,12 @@ pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
         newer_operation_supersedes_the_stopped_one(&lab);
         removed_node_cannot_be_recommissioned(&lab);
     }
+}
+
+fn operation_ends_and_n5_is_a_member_again(case: &Case, lab: &TestLab<'_>, running: Running) {
+    running.end(case).exit(NEEDS_PERSON).says(&["recommissioned"]);
+    let status = lab.status();
+    assert_eq!((status.class(5), status.is_decommissioning(5)), ("member", false));
 }
 
 fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>) {
@@ -152,7 +157,7 @@ fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>
     running.end(case).exit(STOPPED).says(&["kwscale recommission"]);
     lab.kwscale(&["recommission", "5"]).exit(0);
     let status = lab.status();
-    assert!(!status.marked(5) && status.class(5) == "member");
+    assert!(!status.is_decommissioning(5) && status.class(5) == "member");
 
     // The recommission also ended the stopped operation.
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
@@ -170,7 +175,7 @@ fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_f
     let out = lab.kwscale(&["resume", "--yes"]).exit(NEEDS_PERSON).says(&["recommissioned by someone else"]);
     assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
     assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
-    assert!(!lab.status().marked(5));
+    assert!(!lab.status().is_decommissioning(5));
 }
 
 fn newer_operation_supersedes_the_stopped_one(lab: &TestLab<'_>) {
@@ -197,7 +202,7 @@ pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
     let running = start_emptying_n5(case, &lab);
 
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
+    assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
     lab.kwscale(&["resume", "--yes", "--format", "json"]).exit(0);
     assert_scaled_in(&lab);
 
@@ -239,8 +244,8 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
     let running = lab.start(&["apply", &plan, "--yes"]);
     case.until("the command has begun", 60, || begun.exists());
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
-    assert!(!lab.status().marked(4));
+    assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
+    assert!(!lab.status().is_decommissioning(4));
 
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
     case.until("the undo waits", 60, || {
@@ -252,7 +257,7 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
     undo.end(case).exit(0);
     assert!(over.exists(), "the command must end before the undo does");
     let status = lab.status();
-    assert_eq!((status.class(4), status.marked(4)), ("member", false));
+    assert_eq!((status.class(4), status.is_decommissioning(4)), ("member", false));
 }
 
 pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {

@@ -60,7 +60,7 @@ pub(crate) fn can_create_hosts(case: &str) -> bool {
     fit.is_ok()
 }
 
-pub(crate) fn up<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
+pub(crate) fn lab_of_four_hosts<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     case.lab(4, SPEED, &[&["--hosts", "netns", "--ranges", RANGES], more].concat())
 }
 
@@ -171,34 +171,38 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
     if !can_create_hosts("netns_scaling_resumes_after_a_kill_in_every_action") {
         return;
     }
-    let lab = up(case, &[]);
+    let lab = lab_of_four_hosts(case, &[]);
     lab.lab_command("add", &[]);
-    // After an interrupted start, `resume` waits for `start_deadline` before it starts the node again.
-    // Shorten that.
-    let file = lab.cluster_file();
-    let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace("[policy]\n", "[policy]\nstart_deadline = \"5s\"\n")).unwrap();
-    let before = HOSTS.map(|host| changed_files(&lab, host));
+    shorten_the_wait_after_an_interrupted_start(&lab);
+    let files_before = HOSTS.map(|host| changed_files(&lab, host));
 
     ssh_to_another_nodes_machine_is_refused(&lab);
 
-    let actions = ["start a node on n5", "ranges on the new nodes"];
-    apply_with_kills(case, &lab, &["scale-out", "n5"], &actions);
+    let kill_when_printed = ["start a node on n5", "ranges on the new nodes"];
+    apply_with_kills(case, &lab, &["scale-out", "n5"], &kill_when_printed);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 5], "member"));
     assert!(status.are_ranges_healthy());
 
-    let actions = ["mark node 5", "drain node 5", "stop node 5"];
-    apply_with_kills(case, &lab, &["scale-in", "n5", "--drain"], &actions);
+    let kill_when_printed = ["mark node 5", "drain node 5", "stop node 5"];
+    apply_with_kills(case, &lab, &["scale-in", "n5", "--drain"], &kill_when_printed);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.are_ranges_healthy());
 
-    assert_only_the_start_log_is_left(case, &lab, &before);
+    assert_only_the_start_log_is_left(case, &lab, &files_before);
 
+    // These steps share the lab, which is slow to start.
     disconnected_node_is_dead_and_returns_with_its_id(case, &lab);
     removal_waits_for_proof_from_the_host(case, &lab);
     down(lab);
+}
+
+fn shorten_the_wait_after_an_interrupted_start(lab: &TestLab<'_>) {
+    // After an interrupted start, `resume` waits for `start_deadline` before it starts the node again.
+    let file = lab.cluster_file();
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace("[policy]\n", "[policy]\nstart_deadline = \"5s\"\n")).unwrap();
 }
 
 fn ssh_to_another_nodes_machine_is_refused(lab: &TestLab<'_>) {
@@ -248,7 +252,7 @@ fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[
         });
         running.signal(Signal::KILL);
         let killed = running.end(case);
-        assert_eq!(killed.code, None, "kwscale exited before the kill");
+        assert_eq!(killed.code, None, "kwscale must run until it is killed");
         last_stderr = killed.stderr;
         next = vec!["resume", "--yes"];
     }
@@ -295,10 +299,12 @@ pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
     if !can_create_hosts("netns_scale_in_ends_once_its_machine_is_stated_to_be_gone") {
         return;
     }
-    let lab = up(case, &[]);
+    let lab = lab_of_four_hosts(case, &[]);
+
+    // `--pace server` leaves the moves to KWDB, which is slow enough to interrupt.
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("node 4 is marked", 60, || running.stderr().contains("is marked"));
+    case.until("node 4 is decommissioning", 60, || running.stderr().contains("is marked"));
 
     // The leaving node's machine is lost: it is cut off from the network, and its node dies.
     lab.lab_command("cut", &["n4"]);
@@ -319,10 +325,10 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     if !can_create_hosts("netns_secure_scaling_with_sudo_never_prints_the_password") {
         return;
     }
-    let lab = up(case, &["--secure", "--login", "kaiwudb"]);
+    let lab = lab_of_four_hosts(case, &["--secure", "--login", "kaiwudb"]);
     lab.lab_command("add", &[]);
     assert_keys_are_placed_as_installed(&lab);
-    assert_eq!(on(&lab, "n2", &["hostname"]), ["n2"]);
+    assert_eq!(on(&lab, "n2", &["hostname"]), ["n2"], "each host must have its own name");
 
     // Shell syntax in the password and in the locality must not be executed.
     let password = format!("{PASSWORD_MARKER} it's \"$(touch {CANARY})\" `touch {CANARY}`; --help");
@@ -338,16 +344,8 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     host_without_sshd_is_refused(&lab);
     changed_host_key_is_refused(&lab);
 
-    lab.change(&["scale-out", "n5"]).says(&["joined as node 5"]);
-    await_processes(case, &lab, "n5", Node::Running);
-    assert_eq!(lab.status().node(5).unwrap()["locality"], locality.as_str());
-
-    // Stop the node with a signal this time.
-    lab.rewrite(|text| with_host_line(&text, "n5", r#"owner = "pid""#));
-    lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
-    await_processes(case, &lab, "n5", Node::Stopped);
-    let status = lab.status();
-    assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
+    n5_joins_with_its_locality_unchanged(case, &lab, &locality);
+    n5_leaves_and_is_stopped_by_a_signal(case, &lab);
 
     assert_eq!(times_password_shown(), shown_by_the_setup, "kwscale must not print the password");
     assert_no_injected_command_ran(&lab);
@@ -356,6 +354,20 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     // `lab down` removes the directory only if it has no foreign files.
     fs::remove_file(lab.inside("sudo")).unwrap();
     down(lab);
+}
+
+fn n5_joins_with_its_locality_unchanged(case: &Case, lab: &TestLab<'_>, locality: &str) {
+    lab.change(&["scale-out", "n5"]).says(&["joined as node 5"]);
+    await_processes(case, lab, "n5", Node::Running);
+    assert_eq!(lab.status().node(5).unwrap()["locality"], locality);
+}
+
+fn n5_leaves_and_is_stopped_by_a_signal(case: &Case, lab: &TestLab<'_>) {
+    lab.rewrite(|text| with_host_line(&text, "n5", r#"owner = "pid""#));
+    lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
+    await_processes(case, lab, "n5", Node::Stopped);
+    let status = lab.status();
+    assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
 }
 
 /// As after a real installation, only the first host has the CA key, and each host has its own node key.

@@ -198,6 +198,8 @@ fn installed(more: &[&str]) -> Vec<String> {
     all.into_iter().collect()
 }
 
+/// n5 joins with `--certificates issue`, leaves, and joins again. Then n6 joins with `--certificates
+/// archive`, which copies the CA's key to it for a moment. After either method, only n1 may have that key.
 pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     if !can_create_hosts("netns_certificates_issue_and_archive_keep_the_ca_key_on_its_host") {
         return;
@@ -205,11 +207,7 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     let mut scene = Scene::new(case);
     scene.add("n5");
 
-    // A host without certificates is refused with a remedy, and nothing is issued unasked.
-    let cure = ["host-certificates", "n5", "cure", "--certificates issue"];
-    scene.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&cure);
-    scene.assert_leftovers(&[], Node::Stopped);
-
+    n5_is_refused_without_certificates_and_gets_none_unasked(&scene);
     issue_certificates_for_n5(&scene);
 
     scene.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
@@ -225,6 +223,12 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
 
     last_holder_of_the_ca_key_cannot_leave(&scene);
     down(scene.lab);
+}
+
+fn n5_is_refused_without_certificates_and_gets_none_unasked(scene: &Scene<'_>) {
+    let cure = ["host-certificates", "n5", "cure", "--certificates issue"];
+    scene.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&cure);
+    scene.assert_leftovers(&[], Node::Stopped);
 }
 
 /// Where `--wipe-old-data` moves the store of node 5.

@@ -6,7 +6,9 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::netns::{HOSTS, Node, PLACES, await_processes, can_create_hosts, changed_files, down, on, up};
+use crate::netns::{
+    HOSTS, Node, PLACES, await_processes, can_create_hosts, changed_files, down, lab_of_four_hosts, on,
+};
 use crate::support::{Case, NEEDS_PERSON, REFUSED, TestLab};
 
 /// Files that the fake systemd and `deploy.sh` itself write or leave, so they are not leftovers of `kwscale`.
@@ -74,14 +76,14 @@ fn kill_during(case: &Case, lab: &TestLab<'_>, args: &[&str], when: &str) {
         on(lab, "n5", &["ps", "-eo", "args="]).iter().any(|line| line.contains(when))
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
+    assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
 }
 
 pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
     if !can_create_hosts("netns_deploy_scaling_resumes_after_kwscale_is_killed") {
         return;
     }
-    let lab = up(case, &["--method", "deploy.sh"]);
+    let lab = lab_of_four_hosts(case, &["--method", "deploy.sh"]);
     lab.lab_command("add", &[]);
     use_real_script_if_given(&lab);
     let before = all_files(&lab);
@@ -147,7 +149,7 @@ fn killed_decommission_is_undone(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
 
     let status = lab.status();
-    assert_eq!((status.class(5), status.marked(5)), ("member", false));
+    assert_eq!((status.class(5), status.is_decommissioning(5)), ("member", false));
     await_processes(case, lab, "n5", Node::Running);
     let outputs = on(lab, "n5", &["find", "/opt/kwdb_install", "-name", "kwdb-scale*"]);
     assert_eq!(outputs, [""; 0]);
@@ -240,7 +242,7 @@ fn crash_host_during_join(case: &Case, lab: &TestLab<'_>, plan: &str) {
         all.iter().any(|line| line == "T kwbase")
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
+    assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
 
     // Stop all processes before killing them, so that none can clean up after another.
     for name in ["STOP", "KILL"] {
@@ -252,14 +254,16 @@ fn crash_host_during_join(case: &Case, lab: &TestLab<'_>, plan: &str) {
     on(lab, "n5", &["sh", "-c", "umount /usr/local/kaiwudb/bin/kwbase /run/own && rm /run/own /run/holds"]);
 }
 
+/// n5 joins through KWDB's `deploy.sh`, which needs an archive with the CA's key. Some joins fail and are
+/// undone, one succeeds, and then n5 leaves. Only n1 may keep the key.
 pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case) {
     if !can_create_hosts("netns_deploy_secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key") {
         return;
     }
-    let lab = up(case, &["--method", "deploy.sh", "--secure", "--login", "kaiwudb"]);
+    let lab = lab_of_four_hosts(case, &["--method", "deploy.sh", "--secure", "--login", "kaiwudb"]);
     lab.lab_command("add", &["--without-certs"]);
     use_real_script_if_given(&lab);
-    let before = all_files(&lab);
+    let files_before = all_files(&lab);
 
     // Enable the unit, so that the scale-in has to disable it.
     on(&lab, "n5", &["systemctl", "enable", "kaiwudb"]);
@@ -277,25 +281,31 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
 
     assert_only_n1_has_the_ca_key(&lab);
     await_processes(case, &lab, "n5", Node::Running);
-    let listed = on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]);
-    assert_eq!(
-        listed,
-        ["ca.crt", "client.alice.key", "client.root.crt", "client.root.key", "node.crt", "node.key"]
-    );
-    let owner = on(&lab, "n5", &["stat", "-c", "%U", "/etc/kaiwudb/certs/node.key"]);
-    assert_eq!(owner, ["kaiwudb"]);
+    let certificate_names = assert_n5_has_its_certificates_and_the_users_key(&lab);
 
     lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     assert_only_n1_has_the_ca_key(&lab);
     // The removed node's certificates stay on its host.
-    let certificates = listed.into_iter().map(|name| format!("/etc/kaiwudb/certs/{name}"));
-    let mut expected = before;
-    expected.get_mut("n5").unwrap().extend(certificates);
-    assert_n5_is_gone(case, &lab, &expected);
+    let certificates = certificate_names.into_iter().map(|name| format!("/etc/kaiwudb/certs/{name}"));
+    let mut expected_files = files_before;
+    expected_files.get_mut("n5").unwrap().extend(certificates);
+    assert_n5_is_gone(case, &lab, &expected_files);
 
     bad_archive_is_refused_before_old_data_goes(&lab);
     undo_waits_for_the_scripts_cleanup(case, &lab);
     down(lab);
+}
+
+/// Returns the names of these files.
+fn assert_n5_has_its_certificates_and_the_users_key(lab: &TestLab<'_>) -> Vec<String> {
+    let listed = on(lab, "n5", &["ls", "/etc/kaiwudb/certs"]);
+    assert_eq!(
+        listed,
+        ["ca.crt", "client.alice.key", "client.root.crt", "client.root.key", "node.crt", "node.key"]
+    );
+    let owner = on(lab, "n5", &["stat", "-c", "%U", "/etc/kaiwudb/certs/node.key"]);
+    assert_eq!(owner, ["kaiwudb"]);
+    listed
 }
 
 fn plan_with_archive(lab: &TestLab<'_>, name: &str) -> String {

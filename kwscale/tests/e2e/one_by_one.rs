@@ -23,7 +23,7 @@ pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
         lab.status().class(2) == "leaving"
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
+    assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
 
     lab.kwscale(&["resume", "--yes"]).exit(0);
 

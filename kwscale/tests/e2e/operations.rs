@@ -57,7 +57,7 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
     killed_operation_is_shown_as_cut_off(case, &lab, &plan);
     detached_resume_finishes(case, &lab);
 
-    // A refusal is also reported with `--detach`.
+    // Node 5 has left, so its plan is now refused. `--detach` must not hide the refusal.
     let refused = lab.kwscale(&["apply", &plan, "--yes", "--detach", "--format", "json"]).exit(REFUSED);
     assert_eq!(refused.json()["kind"], "refused");
     assert_status_begins(&lab, &["refused ", "nothing was done", "was member"]);

@@ -16,7 +16,7 @@ const EXIT_COMMENT: &str = "# exit ";
 #[derive(Debug)]
 enum Item {
     /// The start of a block of commands.
-    Block,
+    StartOfCommands,
     /// A command for the reader to type.
     Command(&'static str),
     /// A line of expected output of the last block.
@@ -24,7 +24,9 @@ enum Item {
 }
 
 pub(crate) fn operations_page_commands_work_as_documented(case: &Case) {
-    let items = items();
+    let items = items_of_the_page();
+
+    // Make sure that the parser has not missed most of the page.
     let count = |is: fn(&Item) -> bool| items.iter().filter(|item| is(item)).count();
     let commands = count(|item| matches!(item, Item::Command(_)));
     let outputs = count(|item| matches!(item, Item::Output(_)));
@@ -33,16 +35,16 @@ pub(crate) fn operations_page_commands_work_as_documented(case: &Case) {
     let mut reader = Reader::new(case);
     for item in items {
         match item {
-            Item::Block => reader.printed.clear(),
+            Item::StartOfCommands => reader.printed.clear(),
             Item::Command(line) => reader.enter(line),
             Item::Output(shown) => reader.assert_printed(shown),
         }
     }
 
-    assert!(!reader.place.inside("").exists(), "the page ends its lab");
+    assert!(!reader.place.inside("").exists(), "the page's commands must delete the lab");
 }
 
-fn items() -> Vec<Item> {
+fn items_of_the_page() -> Vec<Item> {
     let mut items = Vec::new();
     let mut open_block = None;
     for line in PAGE.lines() {
@@ -50,7 +52,7 @@ fn items() -> Vec<Item> {
             (None, Some(kind)) => {
                 open_block = Some(kind);
                 if kind == "sh" {
-                    items.push(Item::Block);
+                    items.push(Item::StartOfCommands);
                 }
             }
             (Some(_), Some(_)) => open_block = None,

@@ -7,7 +7,7 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::printed::{commands, form, forms};
-use crate::support::{Case, Out, REFUSED, Running, STEP_AFTER_MARK, STOPPED, TestLab, USAGE};
+use crate::support::{Case, Out, REFUSED, Running, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, USAGE};
 
 const SPEED: u32 = 40;
 
@@ -62,15 +62,14 @@ pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
     let mut operator = Operator::new(case, lab);
     operator.pastes_the_suggestions_of_lab_up(&output);
 
-    // On this secure lab, the suggested scale-out must have `--certificates`. `pasted` has the commands
-    // without their values.
-    assert!(operator.pasted.contains("plan scale-out --certificates -o"));
+    // On this secure lab, the suggested scale-out must have `--certificates`.
+    assert!(operator.pasted_without_values.contains("plan scale-out --certificates -o"));
 }
 
 /// A scale-in is stopped, and its node becomes empty. The operator then plans the scale-in again.
 pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
     let mut operator = Operator::new(case, case.lab(4, SPEED, &[]));
-    operator.lab.slow_the_stop();
+    operator.lab.delay_the_stop_of_empty_nodes();
     let plan = operator.lab.plan(&["scale-in", "n3", "--redistribution", "off-during"]);
 
     changed_setting_bars_a_new_plan(&mut operator, &plan);
@@ -140,7 +139,7 @@ fn refusal_does_not_block_on_a_pipe(case: &Case, lab: &TestLab<'_>) {
 /// An undo fails and is resumed. Then a scale-out is stopped, and its plan is applied again.
 pub(crate) fn suggestions_work_after_a_failed_undo_or_repeated_apply(case: &Case) {
     let mut operator = Operator::new(case, case.lab(4, SPEED, &["--ranges", "10"]));
-    operator.lab.slow_the_stop();
+    operator.lab.delay_the_stop_of_empty_nodes();
 
     failed_undo_is_resumed(&mut operator);
     repeated_apply_points_to_the_stopped_operation(&mut operator);
@@ -148,7 +147,7 @@ pub(crate) fn suggestions_work_after_a_failed_undo_or_repeated_apply(case: &Case
 
 fn failed_undo_is_resumed(operator: &mut Operator<'_>) {
     operator.stops_a_removal(DEFAULT_JOURNAL);
-    operator.lab.control("command-line");
+    operator.lab.set_control("command-line");
     let program = format!("program = \"{}\"", operator.lab.kwbase().display());
     let missing = "program = \"/nonexistent/kwbase\"";
     operator.lab.rewrite(|text| text.replace(&program, missing));
@@ -180,7 +179,7 @@ fn paste_suggestions_in_every_scenario(case: &Case, options: &[&str]) -> Vec<&'s
     operator.describes_the_cluster();
     operator.pastes_the_suggestions_of_lab_up(&up);
 
-    operator.lab.slow_the_stop();
+    operator.lab.delay_the_stop_of_empty_nodes();
     operator.undoes_twice_then_resumes(DEFAULT_JOURNAL);
     operator.undoes_twice_then_resumes(&["--journal", &operator.lab.path("other journals")]);
     operator.loses_the_emptied_node();
@@ -189,18 +188,18 @@ fn paste_suggestions_in_every_scenario(case: &Case, options: &[&str]) -> Vec<&'s
 
     operator.pastes(&up, "lab down");
     assert!(!operator.lab.inside("").exists());
-    CARRIED_OUT.iter().copied().filter(|form| !operator.pasted.contains(*form)).collect()
+    CARRIED_OUT.iter().copied().filter(|form| !operator.pasted_without_values.contains(*form)).collect()
 }
 
 struct Operator<'a> {
     case: &'a Case,
     lab: TestLab<'a>,
-    pasted: BTreeSet<String>,
+    pasted_without_values: BTreeSet<String>,
 }
 
 impl<'a> Operator<'a> {
     fn new(case: &'a Case, lab: TestLab<'a>) -> Self {
-        Self { case, lab, pasted: BTreeSet::new() }
+        Self { case, lab, pasted_without_values: BTreeSet::new() }
     }
 
     /// Pastes the last suggested command in `out` that starts with `begins`, and asserts success. A command
@@ -224,7 +223,7 @@ impl<'a> Operator<'a> {
     /// recovers from the last change.
     #[track_caller]
     fn runs_after(&mut self, before: &str, command: &str) -> Out {
-        self.pasted.insert(form(command));
+        self.pasted_without_values.insert(form(command));
         let line = format!("{before}{command}");
         let may_retry = command.starts_with("kwscale plan ") || command.starts_with("kwscale check ");
 
@@ -404,7 +403,7 @@ impl<'a> Operator<'a> {
     fn stops_a_removal(&mut self, journal: &[&str]) -> Out {
         self.plans_a_removal();
         let running = self.lab.start(&[&["apply", &self.lab.path("plan.json"), "--yes"], journal].concat());
-        self.interrupts_when(running, "the node is marked", STEP_AFTER_MARK)
+        self.interrupts_when(running, "the node is marked", STEP_THAT_EMPTIES_THE_NODE)
     }
 
     /// Presses Ctrl-C once the command has printed `step`, and asserts that the operation stops.
@@ -420,7 +419,7 @@ impl<'a> Operator<'a> {
         let (pid, log) = pid_and_log.split_once(", and logs to ").unwrap();
         let has_logged = |text: &str| fs::read_to_string(log.trim()).unwrap().contains(text);
 
-        self.case.until("the node is marked", 60, || has_logged(STEP_AFTER_MARK));
+        self.case.until("the node is marked", 60, || has_logged(STEP_THAT_EMPTIES_THE_NODE));
         kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::TERM).unwrap();
         self.case.until("it has stopped", 60, || has_logged("continue with:"));
     }

@@ -37,6 +37,8 @@ fn replicas(lab: &TestLab<'_>) -> BTreeSet<Replica> {
 
 pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
     let lab = case.lab(6, SPEED, &["--ranges", "60"]);
+
+    // On real nodes, add time-series ranges, which must not move either.
     if case.real.is_some() {
         lab.sql(&[
             "CREATE TS DATABASE sensors",
@@ -49,6 +51,8 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
 
     pause_a_running_scale_in(case, &lab);
     no_existing_range_gets_a_new_replica(case, &lab);
+
+    // The operation resumes, and pauses again after two seconds.
     lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(STOPPED).says(&["pauses at", "paused"]);
     stopped_operation_can_be_paused_too(case, &lab);
 
@@ -68,7 +72,7 @@ fn pause_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
 
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
     running.end(case).exit(STOPPED).says(&["paused", "still repairs"]);
-    assert!(!lab.status().marked(6));
+    assert!(!lab.status().is_decommissioning(6));
     lab.kwscale(&["status"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
 }
 
@@ -87,10 +91,10 @@ fn stopped_operation_can_be_paused_too(case: &Case, lab: &TestLab<'_>) {
     let running = start_moving(case, lab, &["resume", "--yes"]);
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED);
-    assert!(lab.status().marked(6));
+    assert!(lab.status().is_decommissioning(6));
 
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since"]);
-    assert!(!lab.status().marked(6));
+    assert!(!lab.status().is_decommissioning(6));
 }
 
 /// Starts `kwscale`, and waits until its operation moves replicas.
@@ -130,24 +134,30 @@ pub(crate) fn closing_the_terminal_brings_a_scheduled_pause_forward(case: &Case)
     assert!(rate_before.is_string(), "the rate must be known");
     let plan = lab.plan(&["scale-in", "4", "--rate", "128MiB", "--pace", "server"]);
 
-    // Ctrl-C only stops the operation, and warns that the pause will not happen.
-    let running = start_moving(case, &lab, &["apply", &plan, "--yes", "--until", "4h"]);
-    running.signal(Signal::INT);
-    running.end(case).exit(STOPPED).says(&["will not happen", "kwscale pause"]);
-    assert!(lab.status().marked(4));
+    ctrl_c_only_stops_and_warns_that_no_pause_will_follow(case, &lab, &plan);
 
     // A terminal that closes sends SIGHUP, which pauses the operation at once.
     let running = start_moving(case, &lab, &["resume", "--yes", "--until", "4h"]);
     running.signal(Signal::HUP);
     let out = running.end(case).exit(STOPPED).says(&["paused after"]);
     assert!(!(out.stdout.clone() + &out.stderr).contains("stopped"), "{}", case.transcript());
-    assert!(!out.stderr.contains("will not happen") && !lab.status().marked(4), "{}", out.stderr);
+    assert!(!out.stderr.contains("will not happen"), "{}", out.stderr);
+    assert!(!lab.status().is_decommissioning(4), "{}", out.stderr);
     assert_eq!(recovery_rate(), rate_before);
+}
+
+fn ctrl_c_only_stops_and_warns_that_no_pause_will_follow(case: &Case, lab: &TestLab<'_>, plan: &str) {
+    let running = start_moving(case, lab, &["apply", plan, "--yes", "--until", "4h"]);
+    running.signal(Signal::INT);
+    running.end(case).exit(STOPPED).says(&["will not happen", "kwscale pause"]);
+    assert!(lab.status().is_decommissioning(4));
 }
 
 pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
     let speed = 40;
     let lab = case.lab(3, speed, &["--ranges", "4"]);
+
+    // The hook fails if the file `fail` exists, and waits while the file `block` exists.
     let fail = lab.inside("fail");
     let block = lab.inside("block");
     let hook = format!(
@@ -182,6 +192,7 @@ joined = ["sh", "-c", "{hook}"]
         lab.status().0["running"]["doing"].is_string()
     });
 
+    // `status` shows the older operation as running, and names only the journal of the newer one.
     let status = lab.kwscale(&["status"]).exit(0).says(&["scale-out by n4", newer_journal]);
     assert!(!status.stderr.contains(older_journal), "{}", status.stderr);
 

@@ -71,16 +71,20 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
 
     lab.kwscale(&["plan", "scale-in", "5"]).exit(REFUSED).says(&["node 2 at", "is down", "cure"]);
     lab.kwscale(&["plan", "scale-in", "2"]).exit(REFUSED).says(&["node 2", "--gone", "cure"]);
-    let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(REFUSED).json();
-    assert_eq!(unknown["commands"], serde_json::json!([]), "no command can cure an unknown node");
+    refusal_of_an_unknown_node_suggests_no_command(&lab);
 
     // The plan was made before node 2 died. `apply` lists the difference and does nothing.
     lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["node 2", "was member", "is dead"]);
-    assert!(!lab.status().marked(5));
+    assert!(!lab.status().is_decommissioning(5));
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
 
     lab.lab_command("restart", &["n2"]);
     apply_is_refused_once_gossip_has_lost_a_node(case, &lab);
+}
+
+fn refusal_of_an_unknown_node_suggests_no_command(lab: &TestLab<'_>) {
+    let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(REFUSED).json();
+    assert_eq!(unknown["commands"], serde_json::json!([]), "no command can cure an unknown node");
 }
 
 /// Gossip loses a node after 4 s, before its liveness expires. `middle.rs` covers a death that is noticed
@@ -102,7 +106,7 @@ fn apply_is_refused_once_gossip_has_lost_a_node(case: &Case, lab: &TestLab<'_>) 
         !is_unreadable
     });
     refused.says(&["node 3", "was member", "is dead"]);
-    assert!(!lab.status().marked(5));
+    assert!(!lab.status().is_decommissioning(5));
 }
 
 pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
@@ -116,19 +120,20 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
         .kwscale(&["apply", &plan, "--yes", "--journal", &shared])
         .exit(REFUSED)
         .says(&["is for cluster", "--cluster"]);
-    assert!(!one.status().marked(4) && !other.status().marked(4));
+    assert!(!one.status().is_decommissioning(4) && !other.status().is_decommissioning(4));
 
+    // Leave an unfinished operation of the first cluster in the directory.
     let mut running = one.start(&["apply", &plan, "--yes", "--journal", &shared]);
-    case.until("node 4 is marked", 60, || {
+    case.until("node 4 is decommissioning", 60, || {
         running.assert_running();
-        one.status().marked(4)
+        one.status().is_decommissioning(4)
     });
     running.signal(Signal::KILL);
     running.end(case);
 
     other.kwscale(&["resume", "--yes", "--journal", &shared]).exit(USAGE).says(&["no operation to resume"]);
     other.kwscale(&["recommission", "4", "--journal", &shared]).exit(0).says(&["not marked"]);
-    assert!(one.status().marked(4), "the other cluster's commands have removed the mark");
+    assert!(one.status().is_decommissioning(4), "the other cluster's commands must not recommission it");
 
     one.kwscale(&["resume", "--yes", "--journal", &shared]).exit(0);
     assert_eq!((one.status().class(4), other.status().class(4)), ("removed", "member"));
@@ -141,7 +146,7 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
 
     // The kill may come before or after node 5 is marked as decommissioning. If after, `recommission` must
     // undo the operation too. Another scale-in is then killed for the steps below.
-    if lab.status().marked(5) {
+    if lab.status().is_decommissioning(5) {
         lab.kwscale(&["recommission", "5"]).exit(0);
         assert!(!is_redistribution_off(&lab), "the undo puts the setting back");
         kill_scale_in_while_redistribution_is_off(case, &lab);
@@ -169,7 +174,7 @@ fn damaged_journal_prevents_a_resume_but_not_a_recommission(case: &Case, lab: &T
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["damaged", &newest.display().to_string()]);
     let out = lab.kwscale(&["recommission", "5"]).exit(0);
     assert!(out.stderr.contains("warning"), "{}", out.stderr);
-    assert!(!lab.status().marked(5));
+    assert!(!lab.status().is_decommissioning(5));
 }
 
 fn is_redistribution_off(lab: &TestLab<'_>) -> bool {
@@ -190,6 +195,8 @@ fn kill_scale_in_while_redistribution_is_off(case: &Case, lab: &TestLab<'_>) {
 
 pub(crate) fn refuses_to_remove_a_node_that_a_zone_constraint_requires(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
+
+    // By default, node N has the locality `region=NODE<N>`, so only node 4 satisfies this constraint.
     lab.sql(&[
         "CREATE DATABASE shop",
         "CREATE TABLE shop.orders (id INT, city STRING, PRIMARY KEY (city, id)) PARTITION BY LIST (city) \

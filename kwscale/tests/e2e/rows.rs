@@ -19,26 +19,27 @@ const NOT_ALL_COMPARED: i32 = 3;
 const SHORT_REPLICA: i32 = 5;
 
 pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
-    let real_time = 1;
-    let lab = case.lab(4, real_time, &[]);
+    let speed = 1;
+    let lab = case.lab(4, speed, &[]);
     create_tables(&lab);
     insert_rows(&lab);
 
-    let on_node_2 = "SELECT count(*) FROM kwdb_internal.ranges_no_leases \
+    let ranges_on_node_2 = "SELECT count(*) FROM kwdb_internal.ranges_no_leases \
         WHERE database_name = 'plant' AND 2 = ANY (replicas)";
-    case.until("node 2 has rows", 60, || count(case, &lab, "n1", on_node_2) > Some(0));
+    case.until("node 2 has rows", 60, || count(case, &lab, "n1", ranges_on_node_2) > Some(0));
 
     lab.change(&["scale-in", "n2"]);
     assert_eq!(lab.status().members(), [1, 3, 4]);
-    assert_all_rows(case, &lab, "n1");
+    assert_all_rows_are_read_through(case, &lab, "n1");
 
     // A query reads only the lease holders, so let other replicas take the leases.
-    for (stopped, gateway) in [("n1", "n3"), ("n3", "n4")] {
+    for (stopped, queried) in [("n1", "n3"), ("n3", "n4")] {
         lab.kwscale(&["ok-to-stop", stopped, "--wait", "5m"]).exit(0).says(&["leaders confirm"]);
         lab.lab_command("kill", &[stopped]);
-        assert_all_rows(case, &lab, gateway);
+        assert_all_rows_are_read_through(case, &lab, queried);
 
-        lab.kwscale(&["ok-to-stop", gateway]).exit(REFUSED);
+        // One of the three members is down, so no second one may stop.
+        lab.kwscale(&["ok-to-stop", queried]).exit(REFUSED);
         lab.lab_command("restart", &[stopped]);
     }
 }
@@ -138,7 +139,7 @@ fn assert_every_replica_has_all_rows(case: &Case, lab: &TestLab<'_>) {
     for (stopped, gateway) in [("n1", "n2"), ("n2", "n4"), ("n4", "n1")] {
         lab.kwscale(&["ok-to-stop", stopped, "--wait", "5m"]).exit(0);
         lab.lab_command("kill", &[stopped]);
-        assert_all_rows(case, lab, gateway);
+        assert_all_rows_are_read_through(case, lab, gateway);
         lab.lab_command("restart", &[stopped]);
     }
 }
@@ -162,7 +163,7 @@ fn insert_rows(lab: &TestLab<'_>) {
     }
 }
 
-fn assert_all_rows(case: &Case, lab: &TestLab<'_>, gateway: &str) {
+fn assert_all_rows_are_read_through(case: &Case, lab: &TestLab<'_>, gateway: &str) {
     for table in 0..TABLES {
         let mut rows = None;
         case.until("the table can be read", 60, || {

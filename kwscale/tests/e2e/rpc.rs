@@ -37,12 +37,13 @@ fn begin_scale_in(case: &Case, lab: &TestLab<'_>) -> Running {
 /// A scale-in needs only the RPC, even if no host has a working kwbase. Two labs must reach the same final
 /// state: one with `--pace server` and interruptions, and a secure one with `--pace full`.
 pub(crate) fn scale_in_works_without_kwbase(case: &Case) {
+    let with_interruptions =
+        || outcome_without_kwbase(case, RANGES, |lab| scale_in_with_interruptions(case, lab));
+    let with_full_pace = || outcome_without_kwbase(case, SECURE, scale_in_at_full_speed);
+
+    // Run both labs at once, to save time.
     let [interrupted, at_full_speed] = std::thread::scope(|scope| {
-        let threads = [
-            scope
-                .spawn(|| outcome_without_kwbase(case, RANGES, |lab| scale_in_with_interruptions(case, lab))),
-            scope.spawn(|| outcome_without_kwbase(case, SECURE, scale_in_at_full_speed)),
-        ];
+        let threads = [scope.spawn(with_interruptions), scope.spawn(with_full_pace)];
         threads.map(|thread| thread.join().unwrap_or_else(|why| std::panic::resume_unwind(why)))
     });
 
@@ -96,23 +97,23 @@ echo 'KaiwuDB Version:  V3.2.1'
 }
 
 fn scale_in_with_interruptions(case: &Case, lab: &TestLab<'_>) {
-    lab.control("command-line");
+    lab.set_control("command-line");
     lab.kwscale(&["plan", "scale-in", "5"]).exit(REFUSED).says(&["can run kwbase node decommission", "cure"]);
 
-    lab.control("auto");
+    lab.set_control("auto");
     let planned = lab.kwscale(&["plan", "--format", "json", "scale-in", "5"]).exit(0).json();
     let findings = planned["findings"].as_array().unwrap();
     let means = findings.iter().find(|f| f["check"] == "means").unwrap()["message"].as_str().unwrap();
     assert!(means.contains("by the admin RPC (node 1 at ") && means.ends_with("accepts it)"), "{means}");
 
-    lab.control("rpc");
+    lab.set_control("rpc");
     let running = begin_scale_in(case, lab);
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED);
-    assert!(lab.status().marked(5));
+    assert!(lab.status().is_decommissioning(5));
 
     lab.kwscale(&["recommission", "5"]).exit(0).says(&["recommissioned: 5"]);
-    assert!(!lab.status().marked(5));
+    assert!(!lab.status().is_decommissioning(5));
 
     let running = begin_scale_in(case, lab);
     running.signal(Signal::KILL);
@@ -121,7 +122,7 @@ fn scale_in_with_interruptions(case: &Case, lab: &TestLab<'_>) {
 }
 
 fn scale_in_at_full_speed(lab: &TestLab<'_>) {
-    lab.control("rpc");
+    lab.set_control("rpc");
     // Remove all hosts from the configuration. Nodes can still be named by id.
     let seeds = format!("seeds = [{:?}]", lab.listen_addr("n1"));
     lab.rewrite(|text| text[..text.find("[[host]]").unwrap()].replace("seeds = []", &seeds));
@@ -147,22 +148,24 @@ fn assert_refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str
 pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
     let certs = lab.inside("certs");
-    let theirs = lab.inside("theirs");
-    kwdb_scale_sim::certs::create(&theirs, &["127.0.0.1"], &["root"]).unwrap();
+    let foreign_certs = lab.inside("theirs");
+    kwdb_scale_sim::certs::create(&foreign_certs, &["127.0.0.1"], &["root"]).unwrap();
+
+    // SQL can log in as alice, so that a wrong certificate of root affects only the RPC.
     kwdb_scale_sim::certs::create_client(&certs, "alice").unwrap();
     lab.sql(&["CREATE USER alice", "GRANT admin TO alice"]);
 
-    lab.control("rpc");
+    lab.set_control("rpc");
     let plan = lab.plan(&["scale-in", "4"]);
     let commands = [&["plan", "scale-in", "4"][..], &["apply", &plan, "--yes"]];
 
-    certificates_that_only_the_rpc_rejects(&lab, &commands, &certs, &theirs);
-    tls_settings_that_sql_rejects_too(&lab, &commands);
+    root_certificate_of_another_ca_or_user_is_reported(&lab, &commands, &certs, &foreign_certs);
+    wrong_ca_wrong_server_name_and_plaintext_are_reported(&lab, &commands);
 
-    assert!(!lab.status().marked(4));
+    assert!(!lab.status().is_decommissioning(4));
 }
 
-fn certificates_that_only_the_rpc_rejects(
+fn root_certificate_of_another_ca_or_user_is_reported(
     lab: &TestLab<'_>,
     commands: &[&[&str]],
     certs: &Path,
@@ -205,7 +208,7 @@ fn certificates_that_only_the_rpc_rejects(
     }
 }
 
-fn tls_settings_that_sql_rejects_too(lab: &TestLab<'_>, commands: &[&[&str]]) {
+fn wrong_ca_wrong_server_name_and_plaintext_are_reported(lab: &TestLab<'_>, commands: &[&[&str]]) {
     let assert_all_refused = |file: &str, words: &str| {
         for command in commands {
             assert_refused(lab, file, command, &[words]);
@@ -226,9 +229,10 @@ server_name = "kw9.example""#;
     assert_all_refused(&plaintext, "secure");
 }
 
+/// The gateway is the member through which `kwscale` queries and changes the cluster.
 pub(crate) fn scale_in_detects_a_recommission_and_survives_a_dead_gateway(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
-    lab.control("rpc");
+    lab.set_control("rpc");
 
     tls_to_an_insecure_node_is_refused(&lab);
     recommission_by_someone_else_stops_no_node(case, &lab);
@@ -254,7 +258,7 @@ fn recommission_by_someone_else_stops_no_node(case: &Case, lab: &TestLab<'_>) {
     assert!(!out.stdout.contains("(node 5) was told to stop"), "{}", out.stdout);
     let status = lab.status();
     assert_eq!(status.class(5), "member");
-    assert!(!status.marked(5));
+    assert!(!status.is_decommissioning(5));
 }
 
 /// The operation switches to another gateway, but stops the node only when all members are back.
@@ -289,11 +293,11 @@ pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
     lab.kwscale(&["ok-to-stop", "n2", "--wait", "3s"]).exit(REFUSED).says(&["node 3 is catching up on"]);
 
     // Only the admin RPC can ask the leaders. Without it, the answer is yes, with a caveat.
-    lab.control("command-line");
+    lab.set_control("command-line");
     lab.kwscale(&["ok-to-stop", "n2"]).exit(0).says(&["was not tested", "command-line"]);
 
     // With the RPC and a higher rate, n3 catches up while `ok-to-stop` waits.
-    lab.control("auto");
+    lab.set_control("auto");
     restart_n3_with_rate("256KiB");
     lab.kwscale(&["ok-to-stop", "n2", "--wait", "4m"]).exit(0).says(&["leaders confirm"]);
 }

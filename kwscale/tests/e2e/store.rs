@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use self::Machine::{A, B};
 use crate::postgres::{PASSWORD, Postgres};
-use crate::support::{Case, Out, REFUSED, Running, STEP_AFTER_MARK, STOPPED, TestLab, USAGE};
+use crate::support::{Case, Out, REFUSED, Running, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, USAGE};
 
 const SOUTH_SPEED: u32 = 20;
 
@@ -121,7 +121,7 @@ pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     site.on(B, &["pause"]).exit(0).says(&["balancing is off since"]);
     applying.end(case).exit(STOPPED).says(&["paused"]);
     watching.end(case).exit(STOPPED).says(&["paused"]);
-    assert!(!site.lab.status().marked(6));
+    assert!(!site.lab.status().is_decommissioning(6));
 
     // B resumes it, and outlasts a restart of the store.
     let journal = site.on(B, &["status", "--format", "json"]).json()["last"]["journal"].clone();
@@ -183,20 +183,20 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
 pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) {
     let speed = 2;
     let Some(site) = Site::new(case, LabOptions { nodes: 5, speed, ranges: 40 }) else { return };
-    site.lab.await_store_gossip(speed);
+    site.lab.wait_until_members_know_all_stores(speed);
 
     // Without the admin RPC, ranges take minutes to drop their replicas, which leaves time to kill a member.
-    site.lab.control("command-line");
+    site.lab.set_control("command-line");
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
-    let slow = site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
-    let mut applying = case.start(&["--cluster", &slow, "apply", &plan, "--yes"], &[]);
-    site.wait_for(&mut applying, STEP_AFTER_MARK);
+    let file_without_rpc = site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
+    let mut applying = case.start(&["--cluster", &file_without_rpc, "apply", &plan, "--yes"], &[]);
+    site.wait_for(&mut applying, STEP_THAT_EMPTIES_THE_NODE);
 
     // The store fails, and then a member. The guard acts although it cannot write to the journal.
     site.server.down();
     site.lab.lab_command("kill", &["n2"]);
     applying.end(case).exit(STOPPED).says(&["could not record", "n5 (node 5) was recommissioned"]);
-    assert!(!site.lab.status().marked(5));
+    assert!(!site.lab.status().is_decommissioning(5));
 
     start_and_kill_a_repair_without_the_store(&site, &plan);
 
@@ -239,8 +239,9 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     let Some(north) = Site::new(case, LabOptions { nodes: 4, speed: 5, ranges: 20 }) else { return };
     let south = case.lab(4, SOUTH_SPEED, &["--ranges", "5"]);
     let south_plan = south.plan(&["scale-in", "4"]);
-    fs::write(south.inside("password"), PASSWORD).unwrap();
 
+    // Give south the password, the address and the name that north uses for the store.
+    fs::write(south.inside("password"), PASSWORD).unwrap();
     let journal_directory = "south";
     south.rewrite(|text| with_store(&text, journal_directory, &north.server.address()));
 
@@ -256,8 +257,9 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     assert_eq!(north.history_results(B), ["running"]);
 
     // A configuration that spells north's addresses differently may pause it, because the cluster id matches.
+    let third_journal_directory = "c";
     let alias = north.lab.edited("alias.toml", |text| {
-        with_store(&text.replace("127.0.0.1", "localhost"), "c", &north.server.address())
+        with_store(&text.replace("127.0.0.1", "localhost"), third_journal_directory, &north.server.address())
     });
     north.lab.kwscale_with(&alias, &["pause", "--yes"]).exit(0);
     applying.end(case).exit(STOPPED).says(&["paused"]);
@@ -281,7 +283,7 @@ fn south_is_told_to_choose_another_name(south: &TestLab<'_>, plan: &str) {
 }
 
 fn repair_needs_neither_the_name_nor_norths_lock(case: &Case, south: &TestLab<'_>) {
-    south.await_store_gossip(SOUTH_SPEED);
+    south.wait_until_members_know_all_stores(SOUTH_SPEED);
     south.lab_command("kill", &["n4"]);
     case.until("n4 is dead", 60, || south.try_status().is_some_and(|status| status.class(4) == "dead"));
 

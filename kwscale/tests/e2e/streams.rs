@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, REFUSED, STEP_AFTER_MARK, STOPPED, TestLab};
+use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab};
 
 const SPEED: u32 = 20;
 
@@ -28,7 +28,7 @@ fn checks_refuse_unless_streams_are_ignored(lab: &TestLab<'_>) {
 fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("node 4 is marked", 60, || running.stderr().contains(STEP_AFTER_MARK));
+    case.until("node 4 is marked", 60, || running.stderr().contains(STEP_THAT_EMPTIES_THE_NODE));
 
     running.signal(Signal::STOP);
     lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);

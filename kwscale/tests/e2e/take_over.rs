@@ -1,7 +1,7 @@
 //! `--take-over` of a decommission that a person began with `kwbase`.
 
 use crate::printed::commands;
-use crate::support::{Case, REFUSED, STEP_AFTER_MARK};
+use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE};
 
 /// If a member fails while five nodes shrink to four, KWDB removes live replicas. The guard of a scale-in
 /// prevents that by recommissioning the leaving node, and decommissions it again once the member is back.
@@ -9,7 +9,7 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
     let speed = 2;
     let lab = case.lab(5, speed, &["--ranges", "40"]);
     // Without the RPC, ranges shrink only as fast as KWDB's scanner runs, which leaves time to kill a member.
-    lab.control("command-line");
+    lab.set_control("command-line");
     let host_flag = format!("--host={}", lab.listen_addr("n1"));
     // This plan is not applied. Making it waits until the cluster is healthy.
     lab.plan(&["scale-in", "n5"]);
@@ -20,7 +20,7 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("the guard runs", 60, || {
         running.assert_running();
-        running.stderr().contains(STEP_AFTER_MARK)
+        running.stderr().contains(STEP_THAT_EMPTIES_THE_NODE)
     });
 
     lab.lab_command("kill", &["n2"]);
@@ -28,13 +28,15 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
         running.assert_running();
         running.stderr().contains("to mark n5 (node 5) again")
     });
-    assert!(!lab.status().marked(5));
+    assert!(!lab.status().is_decommissioning(5));
 
     lab.lab_command("restart", &["n2"]);
     running.end(case).exit(0).says(&["5 → 4 members"]);
     assert_eq!((lab.status().class(5), lab.status().are_ranges_healthy()), ("removed", true));
 }
 
+/// Someone decommissions node 4 with `kwbase` while n2 is down. `--take-over` refuses to continue that, and
+/// suggests a command that takes it back.
 pub(crate) fn is_refused_while_a_member_is_down(case: &Case) {
     let speed = 10;
     let lab = case.lab(4, speed, &["--ranges", "40"]);
@@ -51,5 +53,5 @@ pub(crate) fn is_refused_while_a_member_is_down(case: &Case) {
     let cure = commands(&refusal)[0];
     assert!(cure.starts_with("kwscale recommission"), "{cure}");
     case.paste(cure).exit(0);
-    assert!(!lab.status().marked(4));
+    assert!(!lab.status().is_decommissioning(4));
 }

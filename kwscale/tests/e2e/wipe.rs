@@ -24,18 +24,19 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
 
     // A time-series directory has no lock file, but its use is still detected.
     let with_ts_store = configure_ts_store(&lab, &home.join("ts"));
-    let ts_store_user = start_node_by_hand(case, &lab, "exec \"$@\" --store=new --ts-store=ts", &home);
+    // In this script, "$@" is `kwbase start` with its addresses. It runs in `home`.
+    let node_pid = start_node_by_hand(case, &lab, "exec \"$@\" --store=new --ts-store=ts", &home);
     let refused = lab.kwscale_with(&with_ts_store, &["safe-to-wipe", "n4"]).exit(REFUSED);
     refused.says(&["is in use by", "a node that has data there"]);
     let wipe = ["plan", "scale-out", "n4", "--wipe-old-data=delete"];
     lab.kwscale_with(&with_ts_store, &wipe)
         .exit(REFUSED)
-        .says(&[&format!("process {}", ts_store_user.as_raw_nonzero())]);
+        .says(&[&format!("process {}", node_pid.as_raw_nonzero())]);
 
     // The node with the time-series directory stays alive during the next step. If it were dead too, a range
     // could lose its quorum, and `safe-to-wipe` would refuse without inspecting the host.
     refuses_a_store_that_is_mounted_elsewhere(case, &lab, &home);
-    kill_node(case, ts_store_user);
+    kill_node(case, node_pid);
 }
 
 fn refuses_a_store_with_a_relative_or_linked_path(case: &Case, lab: &TestLab<'_>, home: &Path) {
@@ -81,6 +82,8 @@ fn refuses_a_store_that_is_mounted_elsewhere(case: &Case, lab: &TestLab<'_>, hom
 
 pub(crate) fn refuses_to_wipe_a_host_that_holds_exports(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "4"]);
+
+    // KWDB writes exported data to `extern` in the store, unless `--external-io-dir` names another directory.
     let inside = lab.inside("nodes/n4/store/extern");
     let outside = lab.inside("nodes/n4/backups");
     for directory in [&inside, &outside] {
@@ -89,6 +92,7 @@ pub(crate) fn refuses_to_wipe_a_host_that_holds_exports(case: &Case) {
     }
     let holds_exports = |directory: &Path| format!("{} of host n4 holds exports", directory.display());
 
+    // The exports do not prevent the scale-in, but they prevent the wipe.
     lab.kwscale(&["check", "scale-in", "n4", "--wait-healthy", "2m"])
         .exit(0)
         .says(&[&holds_exports(&inside)]);

@@ -49,7 +49,7 @@ impl Clients {
 
     /// Proves that the lease holders return each acknowledged row once. Returns the number of rows of each
     /// kind.
-    pub(crate) fn stop_and_prove(self, lab: &TestLab<'_>) -> u64 {
+    pub(crate) fn stop_and_verify_rows(self, lab: &TestLab<'_>) -> u64 {
         drop(self.keep_going);
         let written = self.writer.join().unwrap();
 

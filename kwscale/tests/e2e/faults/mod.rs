@@ -99,7 +99,7 @@ fn run_seed(case: &Case, seed: u64, failing: Failing) {
     let _logs = KeepLogs { lab: &lab, seed };
     let clients = case.real.is_some().then(|| Clients::start(&lab));
     let settings = judge::settings(&lab);
-    lab.await_store_gossip(SPEED);
+    lab.wait_until_members_know_all_stores(SPEED);
 
     let mut random = Random::new(seed);
     for _ in 0..ROUNDS {
@@ -112,7 +112,7 @@ fn run_seed(case: &Case, seed: u64, failing: Failing) {
     }
 
     if let Some(clients) = clients {
-        println!("seed {seed}: {} rows of each kind can be read", clients.stop_and_prove(&lab));
+        println!("seed {seed}: {} rows of each kind can be read", clients.stop_and_verify_rows(&lab));
     }
 }
 

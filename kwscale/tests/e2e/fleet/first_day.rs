@@ -35,31 +35,40 @@ pub(crate) fn first_day(case: &Case) {
         printed_lines(&unknown, "[[host]]", header_and_four_keys).replace("ADDRESS", "10.77.5.14");
     ops(&format!("echo '{table_of_db4}' >>cluster.toml")).exit(0);
 
-    let change = |words: &str| {
+    let plan_and_apply = |words: &str| {
         let plan = ops(&format!("kwscale plan {words} -o plan.json --wait-healthy 5m")).exit(0);
         let applied = ops(&format!("{} --yes", printed_line(&plan, "kwscale apply"))).exit(0);
         assert!(!applied.stdout.contains("warning"), "{}", applied.stdout);
         plan
     };
-    change("scale-out db4 --install --certificates issue");
-    ops("kwscale apply plan.json").exit(REFUSED).says(&["was carried out"]);
-    ops("kwscale apply plan.json --until '2020-01-01 06:00'").exit(USAGE).says(&["has passed"]);
+    plan_and_apply("scale-out db4 --install --certificates issue");
+    apply_rejects_the_finished_plan_and_a_time_in_the_past(ops);
     local_sudo_keeps_its_password_and_its_deadline(&fleet, ops);
 
     // db1 is the `ca_host`, which issues certificates, so the plan suggests another one.
-    change("scale-in db1").says(&["ca_host = \"db2\""]);
+    plan_and_apply("scale-in db1").says(&["ca_host = \"db2\""]);
     ops("kwscale safe-to-wipe db1").exit(0);
-    let delete_table_of_db1 =
-        r#"awk -v RS= -v ORS='\n\n' '!/name = "db1"/' cluster.toml >new.toml; mv new.toml cluster.toml"#;
-    ops(delete_table_of_db1).exit(0);
+    delete_db1_from_cluster_toml(ops);
 
     // `status` points out that `ca_host` still names the deleted host.
     ops("kwscale status").exit(0).says(&["3 live members", "ca_host 'db1'"]);
 
     fleet.boot_db5();
+    // This changes both the name and the address.
     let table_of_db5 = table_of_db4.replace('4', "5");
     ops(&format!("echo '{table_of_db5}' >>cluster.toml")).exit(0);
     issuing_needs_a_new_ca_host(ops);
+}
+
+fn apply_rejects_the_finished_plan_and_a_time_in_the_past(ops: impl Fn(&str) -> Out) {
+    ops("kwscale apply plan.json").exit(REFUSED).says(&["was carried out"]);
+    ops("kwscale apply plan.json --until '2020-01-01 06:00'").exit(USAGE).says(&["has passed"]);
+}
+
+fn delete_db1_from_cluster_toml(ops: impl Fn(&str) -> Out) {
+    let delete_table_of_db1 =
+        r#"awk -v RS= -v ORS='\n\n' '!/name = "db1"/' cluster.toml >new.toml; mv new.toml cluster.toml"#;
+    ops(delete_table_of_db1).exit(0);
 }
 
 fn messages_lead_to_a_working_init(ops: impl Fn(&str) -> Out) {

@@ -25,7 +25,11 @@ pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
     foreign_client_cannot_decommission(&bench, &foreign_certs);
     foreign_node_starts_but_never_joins(case, &mut bench, &foreign_certs);
     foreign_client_that_trusts_our_ca_is_rejected(&bench, &our_certs, &foreign_certs);
-    assert!(column(&bench.status(&["--decommission"]), IS_DECOMMISSIONING).iter().all(|bit| *bit == "false"));
+    let status = bench.status(&["--decommission"]);
+    assert!(
+        column(&status, IS_DECOMMISSIONING).iter().all(|cell| *cell == "false"),
+        "the foreign clients must not have begun a decommission"
+    );
 
     if Command::new("psql").arg("--version").output().is_ok() {
         psql_needs_the_right_user_and_ca(&bench, &our_certs, &foreign_certs);

@@ -281,17 +281,21 @@ pub(crate) fn killed_node_is_not_live_until_restarted(case: &Case) {
     assert!(Path::new("/proc").join(read_pid(n4)).exists());
 
     bench.lab.kill("n4").unwrap();
-    assert!(matches!(bench.lab.kill("n4"), Err(LabError::NotRunning(_))));
-    assert!(matches!(bench.lab.kill("n9"), Err(LabError::NoHost(_))));
+    dead_or_unknown_node_cannot_be_killed(&bench);
     case.until("n4 is not live", 15, || row_of_node(&bench.status(&[]), 4)[IS_LIVE] == "false");
     case.until("n4 is not available", 15, || row_of_node(&bench.status(&[]), 4)[IS_AVAILABLE] == "false");
     assert!(bench.insecure("n4", &["node", "status"]).err.contains("cannot dial server"));
 
     bench.lab.restart("n4").unwrap();
-    assert!(matches!(bench.lab.restart("n4"), Err(LabError::Running(_))));
+    assert!(matches!(bench.lab.restart("n4"), Err(LabError::Running(_))), "a second restart must fail");
     case.until("n4 is back", 15, || column(&bench.status(&[]), IS_LIVE) == ["true"; 4]);
 
     sigterm_drains_the_restarted_node_before_it_exits(case, &bench, n4);
+}
+
+fn dead_or_unknown_node_cannot_be_killed(bench: &Bench) {
+    assert!(matches!(bench.lab.kill("n4"), Err(LabError::NotRunning(_))));
+    assert!(matches!(bench.lab.kill("n9"), Err(LabError::NoHost(_))));
 }
 
 fn sigterm_drains_the_restarted_node_before_it_exits(case: &Case, bench: &Bench, n4: &LabHost) {
@@ -319,6 +323,8 @@ pub(crate) fn down_works_without_a_quorum(case: &Case) {
     let dir = tmp.path().join("lab");
     let options = || LabOptions { speed: SPEED, nodes: 3, ..LabOptions::new(&dir) };
     let lab = Lab::up(options()).unwrap();
+
+    // Until `down`, the lab occupies its directory.
     assert!(
         matches!(Lab::up(options()), Err(LabError::NotEmpty(_))),
         "a second lab must not use the directory"
@@ -443,10 +449,13 @@ pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
         assert_eq!(text.lines().skip(1).count(), nodes * stores_per_node, "{text}");
     }
 
-    // The lab is stopped when `bench` is dropped. Kill two of the three nodes first, to exercise that stop
-    // without a quorum.
+    stop_the_lab_without_a_quorum(bench);
+}
+
+fn stop_the_lab_without_a_quorum(bench: Bench) {
     bench.lab.kill("n1").unwrap();
     bench.lab.kill("n2").unwrap();
+    drop(bench);
 }
 
 /// Returns `true` if the process runs. A zombie does not count: its command line is empty.

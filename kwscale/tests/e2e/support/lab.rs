@@ -128,7 +128,7 @@ impl TestLab<'_> {
 
     /// Waits until every member has received the descriptors of all stores, which are gossiped once a minute.
     /// If a node dies earlier, its repair waits for `server.time_until_store_dead`. `speed` is the lab's.
-    pub(crate) fn await_store_gossip(&self, speed: u32) {
+    pub(crate) fn wait_until_members_know_all_stores(&self, speed: u32) {
         sleep(Duration::from_secs(80) / if self.case.real.is_some() { 1 } else { speed });
     }
 
@@ -185,14 +185,14 @@ impl TestLab<'_> {
 
     /// Delays the stop of an empty simulated node by 3 s of real time at speed 40, so that the test can send
     /// a signal first.
-    pub(crate) fn slow_the_stop(&self) {
+    pub(crate) fn delay_the_stop_of_empty_nodes(&self) {
         if self.case.real.is_none() {
             self.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
         }
     }
 
     /// Sets `control` in `cluster.toml`, replacing any previous value.
-    pub(crate) fn control(&self, control: &str) {
+    pub(crate) fn set_control(&self, control: &str) {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
         let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("control = ")).collect();
         let header = format!("[cluster]\ncontrol = \"{control}\"");
@@ -257,8 +257,7 @@ impl Status {
         self.node(id).map_or("none", |n| n["class"].as_str().unwrap())
     }
 
-    /// Returns `true` if the node is decommissioning.
-    pub(crate) fn marked(&self, id: u64) -> bool {
+    pub(crate) fn is_decommissioning(&self, id: u64) -> bool {
         self.node(id).is_some_and(|n| n["decommissioning"] == true)
     }
 

@@ -36,7 +36,7 @@ pub(crate) const STOPPED: i32 = 4;
 pub(crate) const NEEDS_PERSON: i32 = 5;
 
 /// The step that a plain scale-in prints once it has marked its node as decommissioning.
-pub(crate) const STEP_AFTER_MARK: &str = "[2/4]";
+pub(crate) const STEP_THAT_EMPTIES_THE_NODE: &str = "[2/4]";
 
 /// Runs an asynchronous case to its end.
 pub(crate) fn run<T>(case: impl Future<Output = T>) -> T {
@@ -204,7 +204,7 @@ impl Case {
 
         let out = self.kwscale(&args).exit(0);
         if let Some(control) = &self.control {
-            lab.control(control);
+            lab.set_control(control);
         }
         (lab, out)
     }
