@@ -95,7 +95,10 @@ impl Operation {
         self.0.shared.means.as_ref()
     }
 
-    /// Subscribes to its events. The first event is a [snapshot](Event::Snapshot) of the current progress.
+    /// Subscribes to its events. The first event is a [snapshot](Event::Snapshot).
+    ///
+    /// The first subscriber starts at the beginning of the run, unless it has missed over 1,000 events. Any
+    /// other subscriber starts at the current progress.
     pub fn events(&self) -> Events {
         let (sender, rest) = mpsc::unbounded_channel();
         let mut live = self.0.shared.live();

@@ -34,10 +34,12 @@ async fn finished_scale_out_reports_the_node_that_joined() {
     assert_eq!(operation.ledger().joined.values().copied().collect::<Vec<_>>(), [NodeId(6)]);
 }
 
+/// Only the first subscriber receives the earlier events.
 #[tokio::test]
-async fn subscriber_after_the_end_receives_only_the_final_snapshot() {
+async fn second_subscriber_after_the_end_receives_only_the_final_snapshot() {
     let cluster = Cluster::simulated(&five_members_and_empty_n6());
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
+    let _first_subscriber = operation.events();
     operation.wait().await.unwrap();
 
     let mut late = operation.events();
@@ -78,9 +80,7 @@ async fn history_has_the_times_of_an_operation_and_of_its_steps() {
     let cluster = Cluster::simulated(&five_members_and_empty_n6());
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     operation.wait().await.unwrap();
-    let Some(Event::Snapshot(last)) = operation.events().next().await else {
-        panic!("the snapshot comes first")
-    };
+    let last = operation.snapshot();
 
     let history = cluster.history().await.unwrap();
     let scale_out = history.last().unwrap();
