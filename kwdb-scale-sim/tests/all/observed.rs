@@ -20,7 +20,7 @@ const UNCOVERED_COUNT: usize = 110;
 /// `INDEX` names every recorded command of a real KWDB. A recording is covered if the simulator supports its
 /// command.
 #[test]
-fn every_recording_is_covered_or_listed_as_uncovered() {
+fn list_of_uncovered_recordings_has_real_names_and_reasons() {
     let uncovered = uncovered();
     assert!(uncovered.iter().all(|(_, reason)| reason.len() > 5), "each needs a reason");
     let any_prefix = "";

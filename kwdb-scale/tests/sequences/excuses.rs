@@ -52,7 +52,7 @@ impl Excuses {
 /// The random tests fail if a node is left marked as decommissioning, or if a hook is missed. An *excuse*
 /// allows that for a node that was named to the user, until an operation acts on that node again.
 #[test]
-fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
+fn excuse_covers_only_the_named_node_until_an_operation_acts_on_it() {
     let mut excuses = Excuses::default();
 
     // Of these two warnings, only `MarkKept` tells the user of a mark that is left.

@@ -374,9 +374,11 @@ mod tests {
         let poll_interval = SignedDuration::from_secs(2);
         let mut watch = DrainWatch::default();
 
-        watch.record_count(at_second(6), 80);
-        watch.record_count(at_second(8), LAST_REPLICAS);
+        watch.record_count(at_second(6), LAST_REPLICAS + 1);
+        assert!(!watch.ends_soon(poll_interval));
 
+        // At this speed, the rest would take a minute.
+        watch.record_count(at_second(8), LAST_REPLICAS);
         assert!(watch.ends_soon(poll_interval));
     }
 

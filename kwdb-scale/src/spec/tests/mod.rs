@@ -159,7 +159,7 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
         |name| append(MINIMAL, &["[[host]]", name, r#"listen_addr = "10.0.0.1:26257""#]);
 
     for (text, part_of_error) in [
-        ("".to_owned(), "[cluster]"),
+        ("".to_owned(), "the key `cluster` is missing"),
         (append("", &["[cluster]", "secure = false"]), "seeds"),
         (cluster_table(&["secure = true"]), "certs"),
         (cluster_table(&["secure = false", r#"certs = "c""#]), "leave certs out"),

@@ -248,7 +248,7 @@ async fn addition_is_refused_for_missing_rows_even_if_the_service_asks_to_ignore
     let error = scene.run_until_a_round_fails().await;
 
     let kwdb_scale::Error::Refused(refusal) = error else { panic!("{error}") };
-    assert!(refusal.findings.iter().any(|finding| finding.check == "replica-rows"), "{refusal}");
+    assert!(refusal.reasons().any(|finding| finding.check == "replica-rows"), "{refusal}");
     assert_eq!(scene.count_operations().await, 0);
 }
 
