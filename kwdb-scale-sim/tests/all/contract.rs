@@ -160,12 +160,12 @@ async fn kwbase_decommission_control_meets_the_single_replica_contract() {
     assert_meets_single_replica_contract(&world, &kwbase(&world)).await;
 }
 
+/// A `NodeLifecycle` starts and stops nodes. It must start one on a fresh host, and fail on a broken one.
 #[tokio::test]
 async fn in_memory_lifecycle_meets_its_contract() {
     let world = World::started(4);
     let added_hosts = add_fresh_and_broken_hosts(&world);
-    // The contract's tests use a control to mark a node before they stop it. This adapter also stops unmarked
-    // nodes, so it needs none.
+    // It can stop a node that is not decommissioned, so the contract needs no `DecommissionControl`.
     let no_control = None;
     assert_meets_lifecycle_contract(&world, &*world.ports().lifecycle, no_control, added_hosts).await;
 }

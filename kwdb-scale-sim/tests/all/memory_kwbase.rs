@@ -201,6 +201,8 @@ async fn recommission_clears_the_mark_that_a_failed_command_has_left() {
     let via = gateway(&world, 1);
     // KWDB marks node 4 before it fails at the unknown node 99.
     kwbase.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await.unwrap_err();
+    let before = world.control().status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
+    assert!(before[0].decommissioning);
 
     let statuses = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
 

@@ -16,7 +16,7 @@ fn severity_of_disk_check(findings: &[Finding]) -> Option<Severity> {
 }
 
 /// Returns a cluster whose disks of 100 GiB have `free` bytes left.
-async fn with_free_space(world: &World, free: u64) -> Cluster {
+async fn with_free_space_on_every_disk(world: &World, free: u64) -> Cluster {
     let fill = Fault::Falsify(Arc::new(move |_, answer| {
         let Rows::Stores(stores) = &mut answer.rows else { return };
         for store in stores {
@@ -48,7 +48,7 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
         let world = World::started(4);
         world.add_host(SimHost::numbered(5));
         world.advance(Duration::from_secs(120));
-        let cluster = with_free_space(&world, free).await;
+        let cluster = with_free_space_on_every_disk(&world, free).await;
         let check =
             async |change: Change| severity_of_disk_check(cluster.review(change).await.unwrap().findings());
 
@@ -65,20 +65,23 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
 
 #[tokio::test]
 async fn scale_out_names_a_new_disk_that_is_full() {
-    // Every disk has 100 GiB, and counts as full from 95 %.
-    let no_node = None;
-    let new_node = Some(NodeId(4));
-    for (free, named) in [(10 * GIB, no_node), (2 * GIB, new_node)] {
+    let add_n4_with_free_space = async |free| {
         let world = World::started(3);
         world.add_host(SimHost::numbered(4));
         world.advance(Duration::from_secs(120));
-        let cluster = with_free_space(&world, free).await;
+        let cluster = with_free_space_on_every_disk(&world, free).await;
 
         let plan = cluster.plan(Change::add(["n4"])).await.unwrap();
-        let proof = cluster.start(plan).await.unwrap().wait().await.unwrap();
+        cluster.start(plan).await.unwrap().wait().await.unwrap()
+    };
 
-        let warning = proof.warnings().iter().find(|warning| warning.kind == WarningKind::DiskFull);
-        assert_eq!(warning.and_then(|warning| warning.node), named);
-        assert_eq!(proof.to_string().contains("% full"), named.is_some(), "{proof}");
-    }
+    // A disk has 100 GiB, and counts as full from 95 %.
+    let proof = add_n4_with_free_space(10 * GIB).await;
+    assert!(proof.warnings().iter().all(|warning| warning.kind != WarningKind::DiskFull), "{proof}");
+    assert!(!proof.to_string().contains("% full"), "{proof}");
+
+    let proof = add_n4_with_free_space(2 * GIB).await;
+    let warning = proof.warnings().iter().find(|warning| warning.kind == WarningKind::DiskFull).unwrap();
+    assert_eq!(warning.node, Some(NodeId(4)));
+    assert!(proof.to_string().contains("% full"), "{proof}");
 }

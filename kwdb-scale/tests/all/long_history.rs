@@ -124,9 +124,10 @@ async fn interrupted_operation_counts_as_finished_if_a_later_one_has_completed_i
 #[tokio::test]
 async fn stop_of_a_node_is_known_even_if_only_an_old_finished_journal_records_it() {
     let history = LongHistory::with_finished_journals_numbered(102..130).await;
-    let observation = history.cluster.review(Change::remove(["n4"])).await.unwrap().observation;
+    let any_change = Change::remove(["n4"]);
+    let observation = history.cluster.review(any_change).await.unwrap().observation;
 
-    // The removal has stopped n6. Its journal, 101, is not among the newest 20, which are always read.
+    // An old removal has stopped n6. Its journal, 101, is not among the newest 20, which are always read.
     let removal = &history.removal_of_n6;
     history.write_journal(&format!("101-scale-in-{}", removal.plan_id), &removal.done);
 

@@ -239,16 +239,18 @@ pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case
 /// time-series ranges off, either during the scale-in (`off-during`) or for good (`off`).
 pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
-    scale_in_leaves_n4_running_and_restores_redistribution(&lab);
+    let is_simulated = case.real.is_none();
+
+    leave_drained_keeps_n4_running_and_off_during_restores_the_setting(&lab);
     recommission_makes_the_empty_n4_a_member_again(&lab);
-    if case.real.is_none() {
+    if is_simulated {
         later_scale_in_stops_a_node_that_was_left_drained(&lab);
     }
 
     redistribution_off_stays_in_effect_after_the_scale_in(&lab);
 }
 
-fn scale_in_leaves_n4_running_and_restores_redistribution(lab: &TestLab<'_>) {
+fn leave_drained_keeps_n4_running_and_off_during_restores_the_setting(lab: &TestLab<'_>) {
     let before = lab.status().0["settings"][REDISTRIBUTION].clone();
     assert_eq!(before, "true");
 

@@ -373,15 +373,15 @@ async fn fenced_node_that_returns_and_dies_again_needs_a_second_fence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fence_without_a_repair_counts_as_a_recent_one() {
+async fn failed_fence_of_one_node_blocks_the_fence_of_another() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
-    // The test's fence ends no process. So n3 keeps running, no repair follows, and no journal records the
-    // fence.
+    // The controller tries to fence the cut-off n3, but n3 keeps running. So no repair follows, and no
+    // journal records the attempt.
     scene.world.cut_off("n3");
     assert_eq!(scene.run_until_a_round_fails().await.reason(), Some(ErrorReason::FenceFailed));
 
-    // n2 also keeps running, and such a node is not fenced within seven days of another fence.
+    // Later, n2 is cut off. It is not fenced, because the attempt on node 3 was less than seven days ago.
     scene.world.heal();
     scene.world.advance(2 * HOUR);
     scene.world.cut_off("n2");

@@ -239,15 +239,20 @@ fn a_listening_port_is_reported() {
 }
 
 /// A prefix such as `docker exec` leads to where kwbase runs. The probe's inner part runs there, and reads
-/// the build, the stores and the limits. Here `env` serves as the prefix.
+/// the build, the stores and the limits.
 #[test]
 fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let scratch = Scratch::new("prefix");
     let mut question = scratch.question_with_stores(&["store"]);
-    question.prefix = vec!["env".into(), "THROUGH=it".into()];
+    // This prefix creates a file, and then runs the rest of the command.
+    let trace = scratch.path("prefix-has-run");
+    question.prefix = ["sh", "-c", r#": >"$0"; exec "$@""#, &trace].map(String::from).to_vec();
 
     let found = probe(&["sh"], &question, scratch.home());
-    assert!(found.machine.inside && found.build.known().is_some());
+
+    assert!(fs::exists(trace).unwrap());
+    assert!(found.machine.inside, "a prefix counts as the way into a container");
+    assert!(found.build.known().is_some());
 }
 
 #[test]
