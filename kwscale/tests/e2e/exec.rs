@@ -86,7 +86,7 @@ impl<'a> Fleet<'a> {
         self.case.start(&args.iter().map(String::as_str).collect::<Vec<_>>(), &[])
     }
 
-    /// Returns the path of the file that an injected command would create. It is in the login's home directory.
+    /// Returns the path of the file that an injected command would create in the login's home directory.
     fn canary(&self) -> PathBuf {
         self.server.path("canary")
     }

@@ -81,7 +81,7 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let world = four_nodes_with_time_series_ranges(20);
     fail_time_series_copies_to(&mut world.cluster(), &[1, 2, 3]);
 
-    // Node 1 counts no replicas. Without a decommission status, only another member's count can contradict it.
+    // Node 1 counts no replicas. Without a decommission status, only a second count can contradict it.
     let ports = world.ports();
     let wrong_counts = Fault::Falsify(all_stores_empty_according_to(address(1)));
     let facts = Faulty::new(&world, ports.facts.clone()).with(Call::Fetch, Which::All, wrong_counts);
@@ -90,7 +90,7 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
 
     let end = plan_and_run(&world, ports, scale_in(&[4])).await;
 
-    assert_eq!(expect_stopped(end.clone()).reason, StopReason::Stalled);
+    assert_eq!(expect_stopped(end.clone()).reason, StopReason::Deadline, "the wait must never succeed");
     let held = world.cluster().replica_count(NodeId(4));
     assert!(held > 0, "{held} replicas; {end:?}");
     assert!(world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
