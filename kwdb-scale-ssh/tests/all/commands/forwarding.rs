@@ -18,10 +18,14 @@ const CLOSED_ADDRESS: &str = "127.0.0.1:1";
 async fn only_probes_have_a_fallback_if_tcp_forwarding_is_forbidden() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "AllowTcpForwarding no");
+    let programs = link_all_programs_but_bash();
     let without_bash = Sshd::start(
         &program,
-        r#"AllowTcpForwarding no
-ForceCommand PATH=/nonexistent; eval "$SSH_ORIGINAL_COMMAND""#,
+        &format!(
+            r#"AllowTcpForwarding no
+ForceCommand PATH={}; eval "$SSH_ORIGINAL_COMMAND""#,
+            programs.path().display()
+        ),
     );
 
     assert_probes_fall_back_to_bash(&sshd).await;
@@ -39,6 +43,16 @@ async fn assert_probes_fall_back_to_bash(sshd: &Sshd) {
 
     let (_taken, address) = refusing_address().unwrap();
     assert_eq!(probe(address.to_string()).await.unwrap(), PortState::Closed);
+}
+
+fn link_all_programs_but_bash() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    for program in std::fs::read_dir("/usr/bin").unwrap().map(Result::unwrap) {
+        if program.file_name() != "bash" {
+            std::os::unix::fs::symlink(program.path(), dir.path().join(program.file_name())).unwrap();
+        }
+    }
+    dir
 }
 
 async fn assert_probe_fails(without_bash: &Sshd) {
