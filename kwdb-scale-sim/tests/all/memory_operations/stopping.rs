@@ -14,7 +14,7 @@ use kwdb_scale_sim::memory::{Call, Fault, Faulty, SimHost, Which, World};
 use super::{
     address, expect_stopped, four_nodes_with_time_series_ranges, plan_and_run, scale_in, settled_cluster,
 };
-use crate::model_support::fail_time_series_copies_to;
+use crate::model_support::{fail_time_series_copies_to, freeze};
 
 /// A leaving node of `settled_cluster` has lost most of its replicas once it has fewer than this.
 const LAST_REPLICAS: u64 = 20;
@@ -94,6 +94,29 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let held = world.cluster().replica_count(NodeId(4));
     assert!(held > 0, "{held} replicas; {end:?}");
     assert!(world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn node_is_not_stopped_on_a_wrong_count_while_a_member_is_frozen() {
+    let world = settled_cluster(4);
+    let ports = world.ports();
+    let wrong_counts = Fault::Falsify(all_stores_empty_according_to(address(1)));
+    let facts = Faulty::new(&world, ports.facts.clone()).with(Call::Fetch, Which::All, wrong_counts);
+
+    // Midway, freeze one of the three remaining nodes, so that node 4 cannot be emptied.
+    let replicas_left_midway = 30;
+    world.when(
+        move |cluster| cluster.replica_count(NodeId(4)) < replicas_left_midway,
+        |cluster| {
+            freeze(cluster, &address(3));
+        },
+    );
+
+    let end = plan_and_run(&world, Ports { facts: Arc::new(facts), ..ports }, scale_in(&[4])).await;
+
+    assert!(world.cluster().replica_count(NodeId(4)) > 0, "{end:?}");
+    assert!(world.cluster().listening(&address(4)), "{end:?}");
 }
 
 /// Records the gateways of status calls and counts the marks.
