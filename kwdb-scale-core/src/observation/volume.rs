@@ -154,8 +154,9 @@ mod tests {
     /// Answers of KWDB V3.2.1 for sensor rows with a `VARCHAR`, and for a row that had just been written.
     const RECORDED_BLOCKS: &str = include_str!("../statement/recorded/blocks.tsv");
     const IN_MEMORY: &str = include_str!("../statement/recorded/blocks-in-memory.tsv");
-    /// What the ranges on node 2 reported at the time of `RECORDED_BLOCKS`, and the size of its blocks.
+    /// The reported size of the ranges on node 2 at the time of `RECORDED_BLOCKS`.
     const LOGICAL_BYTES: f64 = 32_262_000.0;
+    /// The size of the blocks on node 2 in `RECORDED_BLOCKS`.
     const BLOCK_BYTES: u64 = 1_099_049;
 
     /// Returns what copies would send of `logical` uncompressed time-series bytes on a node. `recording` is

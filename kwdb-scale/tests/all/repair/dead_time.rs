@@ -319,7 +319,7 @@ async fn lowered_dead_time_of_a_stopped_repair_is_reported_until_the_undo() {
     assert!(stopped.evidence().iter().any(|line| line.contains("from 30m0s to 2m0s")));
     assert!(is_in_status().await);
 
-    // Whoever asks to stop another node is told of the setting too.
+    // The answer of `ok_to_stop` for another node also names the setting.
     let answer = cluster.ok_to_stop(kwdb_scale::StopRequest::new(["n2"])).await.unwrap();
     assert!(answer.evidence.iter().any(|line| line.contains(TIME_UNTIL_DEAD)), "{answer}");
 
