@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::comparison::{CHECK, Comparison};
+use kwdb_scale_core::comparison::{CHECK, Comparison, Rewrite};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::observation::Observation;
@@ -26,6 +26,9 @@ pub struct RowStatus {
     pub comparison: Comparison,
     /// The description of the short replicas, with their cure. `None` if none is short.
     pub finding: Option<Finding>,
+    /// The statements with which a person cures the short replicas. `None` if none is short, or if the
+    /// finding says why they must not run.
+    pub rewrite: Option<Rewrite>,
 }
 
 impl Cluster {
@@ -70,7 +73,10 @@ impl Cluster {
             let mut details = Details::default();
             details.rows = Some(comparison.clone());
             let findings = check_configuration(&observation, &details, &self.empty_request());
-            Ok(RowStatus { comparison, finding: findings.into_iter().find(|finding| finding.check == CHECK) })
+            let finding = findings.into_iter().find(|finding| finding.check == CHECK);
+
+            let rewrite = Rewrite::of(&observation, &comparison);
+            Ok(RowStatus { comparison, finding, rewrite })
         })
     }
 

@@ -23,7 +23,9 @@ pub use means::Means;
 use crate::fact::Fact;
 pub use crate::host_facts::network::{Reach, Service};
 use crate::host_facts::{AuthorityFacts, HostFacts};
-use crate::policy::{DEDUP_RULE, LOAD_BASED, READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET};
+use crate::policy::{
+    DEDUP_RULE, FOLLOWER_READS, LOAD_BASED, RANGE_CACHE, READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET,
+};
 use crate::request::Inventory;
 use crate::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StatementsRow,
@@ -235,7 +237,15 @@ pub fn full_survey() -> Vec<Query> {
         Query::Settings(
             SETTINGS
                 .into_iter()
-                .chain([SYNC_PERIOD, READ_ONLY, TIME_BUDGET, LOAD_BASED, DEDUP_RULE])
+                .chain([
+                    SYNC_PERIOD,
+                    READ_ONLY,
+                    TIME_BUDGET,
+                    LOAD_BASED,
+                    DEDUP_RULE,
+                    FOLLOWER_READS,
+                    RANGE_CACHE,
+                ])
                 .map(str::to_owned)
                 .collect(),
         ),

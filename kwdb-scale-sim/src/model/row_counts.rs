@@ -4,10 +4,11 @@
 //! notice.
 
 use kwdb_scale_core::rows::{RangeKind, RowCountRow};
-use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
+use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
+use super::settings::{FOLLOWER_READS, RANGE_CACHE};
 use super::state::Range;
 use super::types::QueryError;
 
@@ -24,6 +25,43 @@ impl Cluster {
         for range in self.ranges.iter_mut().filter(|range| range.kind == RangeKind::TimeSeries) {
             range.lacking_rows.extend(range.voters.iter().filter(|store| stores.contains(store)));
         }
+    }
+
+    /// Runs `INSERT INTO table SELECT * FROM table` through `gateway`. Each range is read from one replica,
+    /// and if that has the rows, all replicas have them afterwards.
+    ///
+    /// # Errors
+    /// Fails if there is no such table, or if the query crashes the gateway.
+    pub fn rewrite_table(
+        &mut self,
+        gateway: &Address,
+        database: &str,
+        table: &str,
+    ) -> Result<(), QueryError> {
+        let table = self.find_table(database, table).ok_or(QueryError::NoSuchTable)?;
+        let reads_followers = self.setting(FOLLOWER_READS).is_some_and(|value| value.parse() != Ok(0.0));
+        // The planner then follows a nil pointer (distsql_physical_planner.go).
+        if reads_followers && self.setting(RANGE_CACHE) == Some("true") {
+            self.kill_node(gateway);
+            return Err(QueryError::NotAccepting);
+        }
+
+        for index in 0..self.ranges.len() {
+            let Some(range) = self.ranges.get(index).filter(|range| range.table == Some(table)) else {
+                continue;
+            };
+            let mut readable =
+                if reads_followers { range.voters.clone() } else { Vec::from_iter(range.leaseholder) };
+            readable.retain(|store| self.store_up(*store));
+            self.rng.shuffle(&mut readable);
+
+            if let Some(range) = self.ranges.get_mut(index)
+                && readable.first().is_some_and(|store| !range.lacking_rows.contains(store))
+            {
+                range.lacking_rows.clear();
+            }
+        }
+        Ok(())
     }
 
     /// Damages the time-series files of a node. It keeps running, but each count of its rows crashes it.

@@ -6,6 +6,9 @@ use std::time::Duration;
 use kwdb_scale_core::version::{Capabilities, Version};
 use kwdb_scale_core::words::{parse_size, size};
 
+pub(super) const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
+pub(super) const RANGE_CACHE: &str = "sql.distsql.ts_range_cache.enabled";
+
 /// Defaults for the release of that build tag.
 pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     let capabilities = Capabilities::of(Version::parse(build).ok());
@@ -44,6 +47,10 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     if capabilities.ts_store_dead_rebalance {
         settings.insert("kv.allocator.ts_store_dead_rebalance.enabled".to_owned(), "true".to_owned());
         settings.insert("ts.raft_log.sync_period".to_owned(), "0s".to_owned());
+    }
+    if Version::parse(build).ok().is_none_or(|version| version >= Version::new(3, 1, 0)) {
+        settings.insert(FOLLOWER_READS.to_owned(), "0".to_owned());
+        settings.insert(RANGE_CACHE.to_owned(), "false".to_owned());
     }
     settings
 }

@@ -253,6 +253,10 @@ impl NodeServer {
                 cluster.create_table(TableSpec { kind: RangeKind::TimeSeries, ..spec })?;
                 Ok(Reply::Done("CREATE TABLE"))
             }
+            Statement::Rewrite { database, table } => {
+                cluster.rewrite_table(self.address(), &database, &table).map_err(to_sql_error)?;
+                Ok(Reply::Done("INSERT 0 0"))
+            }
             Statement::Split { database, table, points } => {
                 let was_split = cluster.split(&database, &table, points);
                 if !was_split {

@@ -40,6 +40,11 @@ pub(super) enum Statement {
         database: String,
         table: String,
     },
+    /// `INSERT INTO table SELECT * FROM table`.
+    Rewrite {
+        database: String,
+        table: String,
+    },
     /// `SPLIT AT`, with the number of split points.
     Split {
         database: String,
@@ -97,6 +102,7 @@ impl Statement {
             ["alter", "table", rest @ ..] if rest.windows(2).any(|pair| pair == ["split", "at"]) => {
                 parse_split(rest)
             }
+            ["insert", "into", rest @ ..] => parse_rewrite(rest),
             ["create", "stream", name, "into", ..] => Some(Self::CreateStream(unquoted(name))),
             ["alter", "stream", name, "set", rest @ ..] => parse_alter_stream(name, rest),
             ["alter", rest @ ..] => parse_configure_zone(rest, &original),
@@ -146,6 +152,14 @@ fn parse_create_table(rest: &[&str]) -> Option<Statement> {
         }
     }
     Some(Statement::CreateTable { database, table, partitions })
+}
+
+/// Parses `db.table SELECT * FROM db.table`.
+fn parse_rewrite(rest: &[&str]) -> Option<Statement> {
+    let (database, table, rest) = parse_table_name(rest)?;
+    let (source_database, source, rest) = parse_table_name(rest.strip_prefix(&["select", "*", "from"])?)?;
+    let is_rewrite = source_database == database && source == table && rest.is_empty();
+    is_rewrite.then_some(Statement::Rewrite { database, table })
 }
 
 /// Parses `db.table SPLIT AT …`.

@@ -31,6 +31,10 @@ pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
     if let Some(finding) = &rows.finding {
         ui.show(names.add_host_names(&finding.to_string()));
     }
+    // A statement must not be wrapped, and a table can be called `node 2`.
+    if let Some(rewrite) = &rows.rewrite {
+        ui.print(format_args!("\n{rewrite}"));
+    }
 }
 
 /// Returns the exit code for a comparison of row counts. `Refused` means that no short replica was found, but

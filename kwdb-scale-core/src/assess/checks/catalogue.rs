@@ -676,6 +676,17 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::find_short_replicas,
     },
     Check {
+        name: "follower-reads",
+        what: "in `status`: the setting with which rows are rewritten is not left on",
+        source: "kv.kvserver.qps_ts_follower_read_threshold (distsql_physical_planner.go)",
+        severities: Severities { scale_out: NO, scale_in: NO, replace: NO, nothing: WARN },
+        repair: Same,
+        inputs: &[Cluster],
+        when: &[Status],
+        subject: None,
+        run: replica_rows::warn_of_follower_reads,
+    },
+    Check {
         name: "rows-compared",
         what: "in how many time-series ranges the rows were compared",
         source: "each count scans the meta ranges (server/admin.go)",

@@ -7,19 +7,24 @@ use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 
-use super::series::rule_that_keeps_duplicates;
 use super::{Problem, balances_series, truncated_list};
 use crate::assess::{Change, Context, Remedy};
-use crate::comparison::{Comparison, describe_loss, series_ranges};
+use crate::comparison::{
+    Comparison, NoRewrite, ShortReplica, describe_loss, may_cache_ranges, rule_that_keeps_duplicates,
+    series_ranges,
+};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::observation::Observation;
-use crate::policy::{DEDUP_RULE, MIN_MEMBERS, TS_REBALANCE};
+use crate::policy::{DEDUP_RULE, FOLLOWER_READS, MIN_MEMBERS, RANGE_CACHE, TS_REBALANCE};
 use crate::request::{Goal, ShortReplicas};
 use crate::topology::{NodeClass, NodeId, StartMode, format_node_ids};
 
 const OVERRIDDEN: &str =
     "the refusal is overridden, so this change can delete the last copy of these rows; copy the stores first";
+
+const START_MEMBERS: &str =
+    "first start the members that are down, because they may have the best copy, and compare again";
 
 /// Returns `true` if a change can make KWDB copy a time-series range.
 pub(crate) fn copies_series(obs: &Observation, change: &Change) -> bool {
@@ -56,10 +61,9 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
         .evidence(truncated_list(&rows.short, cx.policy.list_ranges))
         .evidence(doubts(rows));
 
-    if cx.is_repair() {
-        return vec![problem.cure(cure_before_repair(cx))];
-    }
-    if let Some(rule) = rule_that_keeps_duplicates(cx) {
+    if let Some(rule) = rule_that_keeps_duplicates(cx.obs)
+        && !cx.is_repair()
+    {
         let cure = format!(
             "{DEDUP_RULE} is {rule}, so the larger replica may have doubled rows instead; if a node has lost power, \
              copy the stores before any change"
@@ -67,22 +71,65 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
         return vec![problem.cure(cure).warn_if(true)];
     }
 
-    let short_nodes = Vec::from_iter(rows.short_nodes());
-    let problem = match short_nodes[..] {
-        [node] if is_cure(cx, rows, node) => {
-            let cure = format!(
-                "this change is the cure: it replaces the replicas of {node} with copies of good ones"
-            );
-            return vec![problem.cure(cure).warn_if(true)];
+    let rewrite = advise_rewrite(cx.obs);
+    let only_short_node = only_node(&rows.short);
+    let is_cure = only_short_node.is_some_and(|node| is_cure(cx, &rows.short, node));
+    let (further_advice, remedies) = match only_short_node {
+        _ if cx.is_repair() => (Some(cure_before_repair(cx)), Vec::new()),
+        Some(node) if is_cure => (Some(describe_cure(node)), Vec::new()),
+        _ if ignores_short_replicas(&cx.request.operation) => (Some(OVERRIDDEN.to_owned()), Vec::new()),
+        _ if cx.obs.of_class(NodeClass::Dead).next().is_some() => {
+            (Some(START_MEMBERS.to_owned()), Vec::new())
         }
-        _ if ignores_short_replicas(&cx.request.operation) => problem.cure(OVERRIDDEN),
-        [node] => with_cure_for_one(problem, cx, rows, node),
-        _ => problem.cure(cure_for_several_short_nodes()),
+        Some(node) => advise_removal(cx, &rows.short, node),
+        None => (NoRewrite::find(cx.obs).map(advise_copying_stores), Vec::new()),
     };
 
-    // In a take-over the replicas move anyway, and a refusal would only leave them without the guard.
+    let cure = Vec::from_iter(rewrite.into_iter().chain(further_advice)).join("; ");
+    vec![problem.cure(cure).remedies(remedies).warn_if(is_cure || goes_ahead(cx))]
+}
+
+/// Warns while the setting of a rewrite is left on.
+pub(super) fn warn_of_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
+    let Fact::Known(Some(threshold)) = cx.obs.setting(FOLLOWER_READS) else { return Vec::new() };
+    if threshold.parse() == Ok(0.0) {
+        return Vec::new();
+    }
+
+    let crash = if may_cache_ranges(cx.obs) { "crashes" } else { "would crash" };
+    let message = format!(
+        "{FOLLOWER_READS} is {threshold}, so time-series queries may read any replica, and miss its newest rows; \
+         with {RANGE_CACHE}, a query {crash} its node"
+    );
+    vec![Problem::new(message).cure(format!("once no rewrite runs: RESET CLUSTER SETTING {FOLLOWER_READS};"))]
+}
+
+/// Returns `true` if the change is not refused for short replicas, even if it cures none. In a take-over the
+/// replicas move anyway, and a refusal would only leave them without the guard.
+fn goes_ahead(cx: &Context<'_>) -> bool {
     let goal = &cx.request.operation;
-    vec![problem.warn_if(goal.takes_over() || ignores_short_replicas(goal))]
+    goal.takes_over() || ignores_short_replicas(goal)
+}
+
+fn only_node(replicas: &[ShortReplica]) -> Option<NodeId> {
+    let node = replicas.first()?.node;
+    replicas.iter().all(|replica| replica.node == node).then_some(node)
+}
+
+/// Returns the advice to write the rows again, unless that would do harm or nothing.
+pub(crate) fn advise_rewrite(obs: &Observation) -> Option<String> {
+    if NoRewrite::find(obs).is_some() {
+        return None;
+    }
+
+    let mut advice = format!(
+        "rewrite the rows, which gives every replica each row that any has, and keep {TS_REBALANCE} false until \
+         then: status --rows prints the statements"
+    );
+    if may_cache_ranges(obs) {
+        advice.push_str(&format!(" once {RANGE_CACHE} is false, because they crash nodes while it is true"));
+    }
+    Some(advice)
 }
 
 fn ignores_short_replicas(goal: &Goal) -> bool {
@@ -109,28 +156,29 @@ fn doubts(rows: &Comparison) -> Vec<String> {
 }
 
 /// Returns `true` if only `node` leaves, and no short replica is copied before it is marked.
-fn is_cure(cx: &Context<'_>, rows: &Comparison, node: NodeId) -> bool {
+fn is_cure(cx: &Context<'_>, short: &[ShortReplica], node: NodeId) -> bool {
     let joins = cx.change.add.len();
-    let are_joins_safe = !balances_series(cx.obs, cx.request) && !joins_add_replicas(cx, rows, joins);
+    let are_joins_safe = !balances_series(cx.obs, cx.request) && !joins_add_replicas(cx, short, joins);
     cx.change.remove == [node] && (joins == 0 || are_joins_safe)
 }
 
 /// Returns `true` if more members make KWDB add replicas to a short range. No setting prevents that.
-fn joins_add_replicas(cx: &Context<'_>, rows: &Comparison, joins: usize) -> bool {
+fn joins_add_replicas(cx: &Context<'_>, short: &[ShortReplica], joins: usize) -> bool {
     let health = range_health(cx.obs, cx.obs.counted_members() + joins, &BTreeSet::new());
     let mut growing = health.known().into_iter().flat_map(|health| &health.under_replicated);
-    growing.any(|growing| rows.short.iter().any(|replica| replica.range == growing.range))
+    growing.any(|growing| short.iter().any(|replica| replica.range == growing.range))
 }
 
-/// Adds the cure for the case that only `node` has replicas that lack rows.
-fn with_cure_for_one(problem: Problem, cx: &Context<'_>, rows: &Comparison, node: NodeId) -> Problem {
-    if cx.obs.of_class(NodeClass::Dead).next().is_some() {
-        return problem.cure(
-            "start the members that are down, because they may have the best copy; then compare again",
-        );
-    }
+fn describe_cure(node: NodeId) -> String {
+    format!(
+        "this change is the cure, if it is finished: it replaces the replicas of {node} with copies of good ones"
+    )
+}
+
+/// Returns the advice for the case that only `node` has replicas that lack rows.
+fn advise_removal(cx: &Context<'_>, short: &[ShortReplica], node: NodeId) -> (Option<String>, Vec<Remedy>) {
     if cx.obs.nodes.get(&node).is_some_and(|node| node.class == NodeClass::Leaving) {
-        return problem.cure(format!("finish the removal of {node}, and then compare again"));
+        return (Some(format!("finishing the removal of {node} is a cure")), Vec::new());
     }
 
     let mut ways = Vec::new();
@@ -142,25 +190,23 @@ fn with_cure_for_one(problem: Problem, cx: &Context<'_>, rows: &Comparison, node
     // If a range with a short replica would get more replicas in a cluster with one more member, KWDB could
     // copy the short one. Its node must then be down before the new one joins.
     let new_hosts = 1;
-    if joins_add_replicas(cx, rows, new_hosts) {
+    if joins_add_replicas(cx, short, new_hosts) {
         ways.push(format!("end its process with kill -9, and plan `replace {} --with HOST --gone`", node.0));
     } else {
         ways.push(format!("plan `replace {} --with HOST --redistribution off-during`", node.0));
         remedies.push(Remedy::ReplaceShort(node));
     }
 
-    let cure = format!(
-        "remove {node} first, because any other move can copy its replicas over good ones: {}",
-        ways.join(", or ")
-    );
-    problem.cure(cure).remedies(remedies)
+    let or = if NoRewrite::find(cx.obs).is_none() { "or " } else { "" };
+    let advice = format!("{or}remove {node} before any other change: {}", ways.join(", or "));
+    (Some(advice), remedies)
 }
 
-fn cure_for_several_short_nodes() -> String {
+fn advise_copying_stores(why: NoRewrite) -> String {
     format!(
-        "no cure is known for several nodes; SET CLUSTER SETTING {TS_REBALANCE} = false; then stop each member in turn \
-         and copy its store, because an export reads only the lease holders; to accept that a change can delete the \
-         last copy of these rows, add --short-replicas ignore"
+        "no cure is known for several nodes, because {why}; SET CLUSTER SETTING {TS_REBALANCE} = false; then stop each \
+         member in turn and copy its store, because an export reads only the lease holders; to accept that a change can \
+         delete the last copy of these rows, add --short-replicas ignore"
     )
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Problem, balances_series};
 use crate::assess::Context;
+use crate::comparison::rule_that_keeps_duplicates;
 use crate::fact::Fact;
 use crate::policy::DEDUP_RULE;
 use crate::version::Capabilities;
@@ -10,7 +11,7 @@ use crate::words::SERIES_SPACE_RETURNS;
 /// Warns if the cluster is set to keep duplicate time-series rows. A row that is written while its range is
 /// copied reaches the new replica twice: with the copy, and from the Raft log (replica_raftstorage.go).
 pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(rule) = rule_that_keeps_duplicates(cx) else { return Vec::new() };
+    let Some(rule) = rule_that_keeps_duplicates(cx.obs) else { return Vec::new() };
     if !cx.moves_series() {
         return Vec::new();
     }
@@ -20,11 +21,6 @@ pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
          doubled"
     );
     vec![Problem::new(message).cure("stop the writers of time-series tables until no range moves any more")]
-}
-
-pub(super) fn rule_that_keeps_duplicates<'a>(cx: &Context<'a>) -> Option<&'a str> {
-    let Fact::Known(rule) = cx.obs.setting(DEDUP_RULE) else { return None };
-    rule.filter(|rule| rule.starts_with("keep"))
 }
 
 pub(super) fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {

@@ -10,11 +10,15 @@
 //! A count can crash a node whose files are torn, as a client's query can. So no node is asked that a quorum
 //! depends on. While a member is down and still has replicas, that is usually every node.
 
+mod rewrite;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use serde::Serialize;
 
+pub use self::rewrite::Rewrite;
+pub(crate) use self::rewrite::{NoRewrite, may_cache_ranges, rule_that_keeps_duplicates};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;
