@@ -1,9 +1,8 @@
 //! Compares the rows of time-series replicas.
 
 use futures_util::future::BoxFuture;
-use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::comparison::{CHECK, Comparison, Rewrite};
+use kwdb_scale_core::comparison::{CHECK, Comparison, Effort, Rewrite, is_reported_by};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::observation::Observation;
@@ -29,6 +28,8 @@ pub struct RowStatus {
     /// The statements with which a person cures the short replicas. `None` if none is short, or if the
     /// finding says why they must not run.
     pub rewrite: Option<Rewrite>,
+    /// The other findings of the comparison, such as a suspicion that could not be settled.
+    pub warnings: Vec<Finding>,
 }
 
 impl Cluster {
@@ -36,7 +37,7 @@ impl Cluster {
     /// nothing.
     ///
     /// `on_progress` gets the number of ranges that were counted, and the number of all. The time grows with
-    /// the square of that number, and a difference takes at least 10 s more to confirm. You may drop the
+    /// the square of that number, and a difference takes from 12 s to two minutes more to settle. You may drop the
     /// future at any time.
     ///
     /// ```no_run
@@ -67,25 +68,24 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<RowStatus, Error>> {
         Box::pin(async move {
             let observation = self.observe().await?;
-            let comparison = self.compare_rows_within(&observation, None, on_progress).await;
+            let comparison = self.compare_rows_with(&observation, Effort::Full, on_progress).await;
 
-            // That finding comes from one of the checks of the configuration, so run those and pick it out.
+            // The findings come from checks of the configuration, so run those and pick them out.
             let mut details = Details::default();
             details.rows = Some(comparison.clone());
-            let findings = check_configuration(&observation, &details, &self.empty_request());
-            let finding = findings.into_iter().find(|finding| finding.check == CHECK);
+            let mut warnings = check_configuration(&observation, &details, &self.empty_request());
+            warnings.retain(is_reported_by);
+            let finding = warnings.extract_if(.., |finding| finding.check == CHECK).next();
 
             let rewrite = Rewrite::of(&observation, &comparison);
-            Ok(RowStatus { comparison, finding, rewrite })
+            Ok(RowStatus { comparison, finding, rewrite, warnings })
         })
     }
 
-    /// Counts and compares the rows of time-series replicas. `budget` limits the time of the first count, but
-    /// not of the recounts that confirm a short replica.
-    pub(crate) async fn compare_rows_within(
+    pub(crate) async fn compare_rows_with(
         &self,
         observation: &Observation,
-        budget: Option<SignedDuration>,
+        effort: Effort,
         on_progress: OnProgress<'_>,
     ) -> Comparison {
         // `control` asks the leaders of ranges. It is a future, so that it is set up only if a replica seems
@@ -97,6 +97,6 @@ impl Cluster {
                 Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &inventory)));
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()).control
         });
-        Compare { ports: &self.ports(), control, budget, on_progress }.run(observation).await
+        Compare { ports: &self.ports(), control, effort, on_progress }.run(observation).await
     }
 }

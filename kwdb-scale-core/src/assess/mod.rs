@@ -29,8 +29,8 @@ pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
-    balances_series, comparison_budget, copies_series, enabled_streams, enables_unit, flag_conflicts,
-    ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
+    balances_series, copies_series, enabled_streams, enables_unit, flag_conflicts, ignores_streams,
+    is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;

@@ -10,15 +10,20 @@
 //! A count can crash a node whose files are torn, as a client's query can. So no node is asked that a quorum
 //! depends on. While a member is down and still has replicas, that is usually every node.
 
+mod effort;
 mod rewrite;
+mod suspicion;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use serde::Serialize;
 
+pub use self::effort::Effort;
 pub use self::rewrite::Rewrite;
 pub(crate) use self::rewrite::{NoRewrite, may_cache_ranges, rule_that_keeps_duplicates};
+pub(crate) use self::suspicion::Suspicion;
+use crate::assess::Finding;
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;
@@ -26,6 +31,8 @@ use crate::topology::{NodeId, RangeId, format_node_ids};
 
 /// The name of the check that reports short replicas.
 pub const CHECK: &str = "replica-rows";
+/// The name of the check that reports [suspected](Comparison::suspected) replicas.
+pub const UNSETTLED_CHECK: &str = "replica-rows-unsettled";
 
 /// Maximum number of tables that one sentence names.
 const MOST_TABLES: usize = 5;
@@ -43,6 +50,9 @@ pub struct Comparison {
     pub short: Vec<ShortReplica>,
     /// The reasons why ranges or replicas were left out. Empty if none was. Their wording may change.
     pub not_compared: Vec<String>,
+    /// The replicas that had fewer rows in their last count, which could be neither confirmed nor refuted in
+    /// time.
+    pub suspected: Vec<ShortReplica>,
 }
 
 /// A replica that has fewer rows than another replica of its range.
@@ -72,7 +82,14 @@ impl Comparison {
 
     /// Returns `true` if every replica of every time-series range was compared, and none is short.
     pub fn are_all_equal(&self) -> bool {
-        self.ranges == Some(self.compared) && self.short.is_empty() && self.not_compared.is_empty()
+        self.ranges == Some(self.compared)
+            && self.differing().next().is_none()
+            && self.not_compared.is_empty()
+    }
+
+    /// Returns the short replicas, and then the suspected ones.
+    pub(crate) fn differing(&self) -> impl Iterator<Item = &ShortReplica> {
+        self.short.iter().chain(&self.suspected)
     }
 
     /// Returns the nodes that have a short replica.
@@ -91,7 +108,7 @@ impl fmt::Display for Comparison {
             }
         }
         match self.short.len() {
-            0 if self.compared == 0 => {}
+            0 if self.compared == 0 || !self.suspected.is_empty() => {}
             0 => f.write_str(", and their replicas agree")?,
             1 => f.write_str(", and 1 replica is short")?,
             many => write!(f, ", and {many} replicas are short")?,
@@ -107,22 +124,44 @@ impl fmt::Display for ShortReplica {
     }
 }
 
+/// Returns `true` for a finding that rests on a comparison, so that only another one can change it.
+#[doc(hidden)]
+pub fn is_reported_by(finding: &Finding) -> bool {
+    [CHECK, UNSETTLED_CHECK].contains(&finding.check.as_str())
+}
+
 /// Names the nodes and the tables of short replicas, and the sum of the missing rows.
 pub(crate) fn describe_loss(short: &[ShortReplica]) -> String {
-    let nodes = Vec::from_iter(BTreeSet::from_iter(short.iter().map(|replica| replica.node)));
+    let nodes = nodes_of(short);
     let lack = if nodes.len() == 1 { "lacks" } else { "lack" };
     let missing: u64 = short.iter().map(|replica| replica.expected.saturating_sub(replica.rows)).sum();
 
-    let tables = BTreeSet::from_iter(short.iter().map(|replica| replica.table.as_str()));
+    format!(
+        "{} {lack} {missing} time-series rows that other replicas have, in {}",
+        format_node_ids(&nodes),
+        name_tables(short)
+    )
+}
+
+pub(crate) fn describe_suspicion(suspected: &[ShortReplica]) -> String {
+    format!(
+        "{} may lack time-series rows in {}: the counts differed, and could not be settled in time",
+        format_node_ids(&nodes_of(suspected)),
+        name_tables(suspected)
+    )
+}
+
+pub(crate) fn nodes_of(replicas: &[ShortReplica]) -> Vec<NodeId> {
+    Vec::from_iter(BTreeSet::from_iter(replicas.iter().map(|replica| replica.node)))
+}
+
+pub(crate) fn name_tables<'a>(replicas: impl IntoIterator<Item = &'a ShortReplica>) -> String {
+    let tables = BTreeSet::from_iter(replicas.into_iter().map(|replica| replica.table.as_str()));
     let mut names = Vec::from_iter(tables.iter().copied().take(MOST_TABLES)).join(", ");
     if tables.len() > MOST_TABLES {
         names.push_str(&format!(" and {} more", tables.len() - MOST_TABLES));
     }
-
-    format!(
-        "{} {lack} {missing} time-series rows that other replicas have, in {names}",
-        format_node_ids(&nodes)
-    )
+    names
 }
 
 /// One count of each live voter of a range.

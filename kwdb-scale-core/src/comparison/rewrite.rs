@@ -50,7 +50,7 @@ impl Rewrite {
 
         let mut inserts = BTreeSet::new();
         let mut left_out = BTreeSet::new();
-        for replica in &comparison.short {
+        for replica in comparison.differing() {
             match obs.range(replica.range).and_then(quoted_table) {
                 Some(table) => inserts.insert(format!("INSERT INTO {table} SELECT * FROM {table};")),
                 None => left_out.insert(replica.table.clone()),

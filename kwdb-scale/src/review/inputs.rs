@@ -1,12 +1,9 @@
 //! The inputs of checks that come from the configuration, the journals and the caller.
 
-use std::sync::{Arc, OnceLock};
-
 use async_trait::async_trait;
-use jiff::SignedDuration;
 use kwdb_scale_core::assess::resolve;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
-use kwdb_scale_core::comparison::Comparison;
+use kwdb_scale_core::comparison::{Comparison, Effort};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
 use kwdb_scale_core::execute::{Awaited, Caller};
@@ -18,12 +15,10 @@ use kwdb_scale_core::ports::StoreContent;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeClass};
 
+use super::SharedRows;
 use crate::access::no_journal;
 use crate::cluster::Cluster;
 use crate::history::Past;
-
-/// The comparison of rows that all attempts at one plan share. The first attempt that needs it makes it.
-pub(crate) type SharedRows = Arc<OnceLock<Comparison>>;
 
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {
@@ -56,13 +51,11 @@ impl Caller for CheckInputs {
         if self.runs_checks { self.cluster.run_custom_checks(observation, request).await } else { Vec::new() }
     }
 
-    async fn compare_rows(&self, observation: &Observation, budget: SignedDuration) -> Option<Comparison> {
-        if let Some(earlier) = self.rows.get() {
-            return Some(earlier.clone());
+    async fn compare_rows(&self, observation: &Observation, effort: Effort) -> Option<Comparison> {
+        if self.rows.get().is_none() {
+            self.rows.set(Some(self.cluster.compare_rows_with(observation, effort, &mut |_, _| {}).await));
         }
-
-        let rows = self.cluster.compare_rows_within(observation, Some(budget), &mut |_, _| {}).await;
-        Some(self.rows.get_or_init(|| rows).clone())
+        self.rows.get()
     }
 
     fn refuses(&self, check: &str) -> bool {

@@ -5,6 +5,7 @@ mod first;
 mod forecast;
 mod inputs;
 mod request;
+mod shared_rows;
 mod waiting;
 
 use std::time::Duration;
@@ -25,9 +26,10 @@ use crate::error::{Error, Refusal};
 use crate::history::Past;
 use crate::plan::{Plan, validate_plan};
 
-pub(crate) use inputs::{CheckInputs, SharedRows};
+pub(crate) use inputs::CheckInputs;
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
+pub(crate) use shared_rows::SharedRows;
 
 /// Everything that is known about a change before it starts. Returned by [`Cluster::review`].
 #[derive(Clone, Debug)]

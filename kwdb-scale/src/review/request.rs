@@ -52,7 +52,8 @@ impl<'a> ReviewRequest<'a> {
     /// Uses the comparison of an earlier review, if there is one, instead of counting rows again.
     #[doc(hidden)]
     pub fn reusing(self, rows: Option<Comparison>) -> Self {
-        Self { rows: SharedRows::new(rows.map(Into::into).unwrap_or_default()), ..self }
+        self.rows.set(rows);
+        self
     }
 
     /// Calls `on_wait` with the refusals before each pause.

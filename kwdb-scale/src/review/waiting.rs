@@ -52,6 +52,8 @@ impl Cluster {
                 self.pause_between_polls(&*clock, until).await;
                 refusals = self.recheck_by_sql(&refusals, request).await;
             }
+            // Only another count settles a suspicion, and a node may have lost rows meanwhile.
+            rows.set(None);
         }
     }
 

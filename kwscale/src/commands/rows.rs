@@ -28,7 +28,7 @@ pub(super) async fn compare(ui: &Ui, cluster: &Cluster) -> Result<RowStatus, Fai
 
 pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
     ui.show(names.add_host_names(&rows.comparison.to_string()));
-    if let Some(finding) = &rows.finding {
+    for finding in rows.finding.iter().chain(&rows.warnings) {
         ui.show(names.add_host_names(&finding.to_string()));
     }
     // A statement must not be wrapped, and a table can be called `node 2`.

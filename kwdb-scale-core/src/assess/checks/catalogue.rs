@@ -676,6 +676,18 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::find_short_replicas,
     },
     Check {
+        name: comparison::UNSETTLED_CHECK,
+        what: "every difference between counts of rows was confirmed or refuted; only a warning in a take-over, with \
+               `--short-replicas ignore`, or if `ts.dedup.rule` keeps duplicates",
+        source: "unknown is never a pass",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
+        repair: Warns,
+        inputs: &[Cluster, Rows],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: replica_rows::find_open_suspicions,
+    },
+    Check {
         name: "follower-reads",
         what: "in `status`: the setting with which rows are rewritten is not left on",
         source: "kv.kvserver.qps_ts_follower_read_threshold (distsql_physical_planner.go)",

@@ -50,7 +50,7 @@ pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub use localities::survives_loss_of_a_zone;
 pub(crate) use rate::time_budget;
-pub(crate) use replica_rows::{comparison_budget, copies_series};
+pub(crate) use replica_rows::copies_series;
 pub(crate) use service::enables_unit;
 pub(crate) use settings::{balances_series, switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};

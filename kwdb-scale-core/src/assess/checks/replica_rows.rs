@@ -5,13 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use jiff::SignedDuration;
-
 use super::{Problem, balances_series, truncated_list};
 use crate::assess::{Change, Context, Remedy};
 use crate::comparison::{
-    Comparison, NoRewrite, ShortReplica, describe_loss, may_cache_ranges, rule_that_keeps_duplicates,
-    series_ranges,
+    Comparison, NoRewrite, ShortReplica, describe_loss, describe_suspicion, may_cache_ranges,
+    rule_that_keeps_duplicates, series_ranges,
 };
 use crate::fact::Fact;
 use crate::health::range_health;
@@ -34,12 +32,6 @@ pub(crate) fn copies_series(obs: &Observation, change: &Change) -> bool {
 
     let leaving = Vec::from_iter(change.remove.iter().filter_map(|id| obs.nodes.get(id)));
     series_ranges(obs).any(|range| !change.add.is_empty() || leaving.iter().any(|node| node.holds(range)))
-}
-
-/// Returns the time allowed for comparing the rows of all replicas once. It is urgent if it delays a repair,
-/// or the supervision of replicas that are moving already.
-pub(crate) fn comparison_budget(is_urgent: bool) -> SignedDuration {
-    SignedDuration::from_secs(if is_urgent { 2 } else { 10 })
 }
 
 /// Notes how many time-series ranges had the rows of their replicas compared.
@@ -87,6 +79,24 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
 
     let cure = Vec::from_iter(rewrite.into_iter().chain(further_advice)).join("; ");
     vec![problem.cure(cure).remedies(remedies).warn_if(is_cure || goes_ahead(cx))]
+}
+
+/// Reports the nodes that may lack rows, unless they are known to in another range.
+pub(super) fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(rows) = cx.comparison() else { return Vec::new() };
+    let short_nodes = rows.short_nodes();
+    let mut suspected = rows.suspected.clone();
+    suspected.retain(|replica| !short_nodes.contains(&replica.node));
+    if suspected.is_empty() {
+        return Vec::new();
+    }
+
+    let problem = Problem::new(describe_suspicion(&suspected))
+        .evidence(truncated_list(&suspected, cx.policy.list_ranges))
+        .evidence(rows.not_compared.iter().cloned())
+        .cure("compare again with status --rows, once every node has caught up and the cluster is less busy")
+        .after_secs(10);
+    vec![problem.warn_if(goes_ahead(cx) || rule_that_keeps_duplicates(cx.obs).is_some())]
 }
 
 /// Warns while the setting of a rewrite is left on.

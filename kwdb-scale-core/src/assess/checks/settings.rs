@@ -164,7 +164,7 @@ pub(super) fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
 /// Warns if a setting or the request keeps time-series ranges from being balanced onto new nodes.
 pub(super) fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     // Balancing would spread the loss of a short replica, so do not advise it.
-    let has_short_replica = cx.comparison().is_some_and(|rows| !rows.short.is_empty());
+    let has_short_replica = cx.comparison().is_some_and(|rows| rows.differing().next().is_some());
     if cx.single_replica() || !paused_settings(cx).is_empty() || has_short_replica {
         return Vec::new();
     }

@@ -20,6 +20,7 @@ use super::inputs::{Caller, check_in_poll};
 use super::perform::{perform_act, perform_poll};
 use super::recorder::Recorder;
 use super::watch::{recommission_through_any, unless_emergency};
+use crate::comparison::Effort;
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
 use crate::execute::machine::{Extension, Input, Machine, Output};
 use crate::execute::moves::requests::Running;
@@ -164,7 +165,7 @@ impl Driver {
                 select(pin!(self.canceller.wait_for_request()), poll_fn(|cx| self.hook.poll(cx))).await;
             }
 
-            Output::Compare { gateway, budget, pause_at } => self.compare(&gateway, budget, pause_at).await,
+            Output::Compare { gateway, effort, pause_at } => self.compare(&gateway, effort, pause_at).await,
             Output::Listen => self.report_hook_end_and_requests(),
             Output::MakeWay => self.undo_others().await,
             Output::Yield => self.report(Input::Event(Event::Woke)),
@@ -275,9 +276,9 @@ impl Driver {
 
     /// Compares the rows of time-series replicas, and passes the result to the state machine. If `pause_at`
     /// or a request such as Ctrl-C comes first, abandons the comparison and only wakes the state machine.
-    async fn compare(&mut self, gateway: &Address, budget: SignedDuration, pause_at: Option<Timestamp>) {
+    async fn compare(&mut self, gateway: &Address, effort: Effort, pause_at: Option<Timestamp>) {
         let comparing = async {
-            let comparing = compare_through_gateway(&self.ports, gateway, budget);
+            let comparing = compare_through_gateway(&self.ports, gateway, effort);
             match pause_at {
                 Some(pause_at) => until_deadline(&self.ports, pause_at, comparing).await,
                 None => Some(comparing.await),

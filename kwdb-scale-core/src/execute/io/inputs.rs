@@ -11,10 +11,8 @@ use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
 use super::observe::{ObserveOptions, observe_details, observe_hosts};
-use crate::assess::{
-    Assessment, Finding, Input, Severity, When, comparison_budget, copies_series, for_observation, run_checks,
-};
-use crate::comparison::Comparison;
+use crate::assess::{Assessment, Finding, Input, Severity, When, copies_series, for_observation, run_checks};
+use crate::comparison::{Comparison, Effort};
 use crate::details::Details;
 use crate::execute::event::Checks;
 use crate::fact::Fact;
@@ -22,7 +20,7 @@ use crate::observation::{HostMap, Observation, Reply};
 use crate::plan::gateways;
 use crate::policy::Policy;
 use crate::ports::{PortErrorKind, Ports, StopNode};
-use crate::request::{Finish, Request};
+use crate::request::{Finish, Goal, Request};
 use crate::topology::NodeId;
 use crate::util::time::later;
 
@@ -43,7 +41,7 @@ pub trait Caller: Send + Sync {
 
     /// Compares the rows of time-series replicas for a plan, or returns the result of an earlier attempt at
     /// that plan.
-    async fn compare_rows(&self, _observation: &Observation, _budget: SignedDuration) -> Option<Comparison> {
+    async fn compare_rows(&self, _observation: &Observation, _effort: Effort) -> Option<Comparison> {
         None
     }
 
@@ -124,8 +122,7 @@ async fn gather_and_check(
 
     // This comes last, because it is slow. An operation compares between its polls instead.
     if when == When::Plan && !assessment.refused() && copies_series(observation, &assessment.change) {
-        let is_urgent = request.operation.is_repair() || request.operation.takes_over();
-        details.rows = caller.compare_rows(observation, comparison_budget(is_urgent)).await;
+        details.rows = caller.compare_rows(observation, effort_for(&request.operation)).await;
         assessment = run_checks(when, observation, Some(&details), request, policy);
     }
 
@@ -139,6 +136,16 @@ async fn gather_and_check(
     }
     assessment.findings.sort_by_key(|finding| Reverse(finding.severity));
     assessment
+}
+
+fn effort_for(goal: &Goal) -> Effort {
+    if goal.is_repair() {
+        Effort::BeforeRepair
+    } else if goal.takes_over() {
+        Effort::Urgent
+    } else {
+        Effort::Usual
+    }
 }
 
 /// Runs the read-only part of the stop of each live node in `leaving`, and returns the errors.

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::assess::Assessment;
-use crate::comparison::Comparison;
+use crate::comparison::{Comparison, Effort};
 use crate::execute::event::{Effect, Event, Looked, Progress};
 use crate::hook::Hook;
 use crate::journal::End;
@@ -60,7 +60,7 @@ pub(in crate::execute) enum Output {
     /// request of the caller or the time of a pause comes first.
     Compare {
         gateway: Address,
-        budget: SignedDuration,
+        effort: Effort,
         pause_at: Option<Timestamp>,
     },
     /// Let other work run if the budget is used up. Then report [`Event::Woke`].

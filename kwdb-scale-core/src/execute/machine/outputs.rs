@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::io::{JournalState, Output};
 use super::permit::Urgency;
 use super::{HookState, Machine, Turn, outage};
-use crate::assess::comparison_budget;
+use crate::comparison::Effort;
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
 use crate::execute::state::{Occasion, Stage};
 use crate::hook::Hook;
@@ -211,7 +211,7 @@ impl Machine {
         let is_urgent = state.is_repair() && state.comparisons.wanted() != Some(Occasion::End);
         Some(Output::Compare {
             gateway: state.gateways(at).first()?.sql_address.clone(),
-            budget: comparison_budget(is_urgent),
+            effort: if is_urgent { Effort::Urgent } else { Effort::Usual },
             pause_at: state.ending.pause_time(),
         })
     }

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
-use crate::comparison::Comparison;
+use crate::comparison::{Comparison, describe_suspicion};
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
@@ -572,6 +572,10 @@ impl Transition<'_> {
         if self.state.comparisons.wanted() == Some(Occasion::Midway) {
             for warning in self.state.ledger.short_replica_warnings() {
                 self.warn(warning);
+            }
+            if !comparison.suspected.is_empty() {
+                let text = format!("{}; run status --rows", describe_suspicion(&comparison.suspected));
+                self.warn(Warning::new(WarningKind::Untested, text));
             }
         }
         self.state.comparisons.finish(comparison);

@@ -10,7 +10,7 @@ use crate::controller::limits::{DAY, later};
 use crate::controller::memory::only_death;
 
 /// The warnings that keep the machine of a running node on.
-const RISKS: [&str; 7] = [
+const RISKS: [&str; 8] = [
     "locality-majority",
     "locality-kept",
     "locality-restored",
@@ -18,6 +18,7 @@ const RISKS: [&str; 7] = [
     "locality-tiers",
     "gone-last-copy",
     comparison::CHECK,
+    comparison::UNSETTLED_CHECK,
 ];
 
 /// The earlier fences, as they concern the node that is lost now.

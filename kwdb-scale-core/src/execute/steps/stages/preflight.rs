@@ -102,7 +102,8 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     }
 
     // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
-    let lacks_rows = refusing.iter().any(|finding| finding.check == comparison::CHECK);
+    // The rows are compared only once.
+    let lacks_rows = refusing.iter().any(|finding| comparison::is_reported_by(finding));
     if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) && !lacks_rows {
         *polls += 1;
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());

@@ -1,0 +1,116 @@
+//! Decides when a difference between counts proves a short replica.
+//!
+//! A healthy replica can trail its range for a moment, for seconds after a restart, and for longer while it
+//! waits for a snapshot. So it must fail [`CONFIRMATIONS`] further rounds, and its leader must not see it
+//! behind. Only a count clears it: an error or a lack of time leaves the suspicion open.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::ShortReplica;
+use crate::observation::Observation;
+use crate::ports::RaftProgress;
+use crate::topology::NodeId;
+use crate::util::time::later;
+
+const CONFIRMATIONS: u32 = 3;
+/// The least time from one round of a range to its next.
+const ROUND: SignedDuration = SignedDuration::from_secs(5);
+
+/// The replicas of one range that were short in its last count.
+#[derive(Clone, Debug)]
+pub(crate) struct Suspicion {
+    suspects: Vec<Suspect>,
+    /// The nodes of that count. A count without one of them cannot refute it.
+    pub(crate) counted: Vec<NodeId>,
+    pub(crate) due: Timestamp,
+    failures: u32,
+    /// The index that the leader had committed at its last report.
+    committed: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+struct Suspect {
+    replica: ShortReplica,
+    confirmations: u32,
+    is_behind: bool,
+}
+
+impl Suspicion {
+    /// The first round is due at once, because it clears most differences that came from concurrent writes.
+    pub(crate) fn new(short: Vec<ShortReplica>, counted: Vec<NodeId>, now: Timestamp) -> Self {
+        let suspects = short.into_iter().map(Suspect::new).collect();
+        Self { suspects, counted, due: now, failures: 0, committed: None }
+    }
+
+    pub(crate) fn is_refuted(&self) -> bool {
+        self.suspects.is_empty()
+    }
+
+    pub(crate) fn confirmed(&self) -> impl Iterator<Item = &ShortReplica> {
+        self.suspects.iter().filter(|suspect| suspect.is_confirmed()).map(|suspect| &suspect.replica)
+    }
+
+    pub(crate) fn open(&self) -> impl Iterator<Item = &ShortReplica> {
+        self.suspects.iter().filter(|suspect| !suspect.is_confirmed()).map(|suspect| &suspect.replica)
+    }
+
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.suspects.iter().any(|suspect| suspect.is_behind)
+    }
+
+    /// Returns the number of rounds that may still be needed, or have been in vain. The ranges with the
+    /// fewest come first, so that some are settled even if the time does not suffice for all.
+    pub(crate) fn rounds_to_go(&self) -> u32 {
+        let confirmations = self.suspects.iter().map(|suspect| suspect.confirmations).min();
+        CONFIRMATIONS.saturating_sub(confirmations.unwrap_or_default()) + self.failures
+    }
+
+    pub(crate) fn has_survived_a_round(&self) -> bool {
+        self.suspects.iter().any(|suspect| suspect.confirmations > 0)
+    }
+
+    /// Notes which suspects are only behind. A replica has caught up if it has acknowledged every write that
+    /// the leader had committed at its previous report.
+    pub(crate) fn note_report(&mut self, report: &RaftProgress, obs: &Observation) {
+        let Some(committed) = self.committed.replace(report.commit) else { return };
+
+        for suspect in &mut self.suspects {
+            let stores = obs.nodes.get(&suspect.replica.node).into_iter().flat_map(|node| node.stores.keys());
+            let mut matched = stores.filter_map(|store| report.matched.get(store));
+            suspect.replica.is_caught_up = matched.any(|index| *index >= committed);
+            suspect.is_behind = !suspect.replica.is_caught_up;
+        }
+    }
+
+    /// Keeps only the replicas that are `short` in the round that `began` at that time.
+    pub(crate) fn note_round(&mut self, short: Vec<ShortReplica>, counted: Vec<NodeId>, began: Timestamp) {
+        let earlier = std::mem::take(&mut self.suspects);
+        for replica in short {
+            let same = earlier.iter().find(|suspect| suspect.replica.node == replica.node).cloned();
+            let mut suspect = same.unwrap_or_else(|| Suspect::new(replica.clone()));
+            suspect.replica = ShortReplica { is_caught_up: suspect.replica.is_caught_up, ..replica };
+            if !suspect.is_behind {
+                suspect.confirmations += 1;
+            }
+            self.suspects.push(suspect);
+        }
+
+        self.counted = counted;
+        self.due = later(began, ROUND);
+    }
+
+    pub(crate) fn note_failure(&mut self, now: Timestamp) {
+        self.failures += 1;
+        self.due = later(now, ROUND);
+    }
+}
+
+impl Suspect {
+    fn new(replica: ShortReplica) -> Self {
+        Self { replica, confirmations: 0, is_behind: false }
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.confirmations >= CONFIRMATIONS
+    }
+}

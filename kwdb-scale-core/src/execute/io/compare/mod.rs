@@ -1,0 +1,351 @@
+//! Counts the rows of time-series replicas, and settles each difference before it reports one.
+//!
+//! On V3.2.1, a count crashes a node whose stored counts are zeroed and whose block headers are cut short.
+//! Its liveness shows that only seconds later, so after an error the pass continues only if each node that
+//! was asked still answers.
+
+mod settle;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Either, select};
+use jiff::{SignedDuration, Timestamp};
+
+use super::observe::fetch_reply;
+use crate::comparison::{
+    Comparison, Counts, Effort, Suspicion, find_short, live_voters, needed_for_quorum, sample_first,
+    series_ranges,
+};
+use crate::observation::Observation;
+use crate::ports::{DecommissionControl, PortError, PortErrorKind, Ports};
+use crate::rows::{Query, RangeRow, Rows};
+use crate::topology::{Address, NodeId, RangeId, format_node_ids};
+use crate::util::time::later;
+
+/// The deadline of one read, even in a comparison of all ranges.
+const READ_DEADLINE: SignedDuration = SignedDuration::from_secs(60);
+
+/// The arguments of a comparison.
+#[doc(hidden)]
+pub struct Compare<'a> {
+    pub ports: &'a Ports,
+    /// Yields the port that can ask the leaders of ranges. It is awaited only if a replica seems short.
+    pub control: BoxFuture<'a, Arc<dyn DecommissionControl>>,
+    pub effort: Effort,
+    /// Gets the number of ranges that were counted, and the number of all.
+    pub on_progress: &'a mut (dyn FnMut(usize, usize) + Send),
+}
+
+/// What is known about one range.
+enum Standing {
+    Equal,
+    Differs(Suspicion),
+    Skipped(Skip),
+}
+
+/// The reason why a range was not compared.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Skip {
+    Unsettled,
+    Behind,
+    Failed,
+    Quorum,
+    Unsupported,
+    TooFewReplicas,
+    NoTime,
+}
+
+struct Counter<'a> {
+    ports: &'a Ports,
+    /// The latest view of the nodes and the ranges.
+    obs: Observation,
+    effort: Effort,
+    /// The end of the time for the first pass, and afterwards of that for settling.
+    until: Option<Timestamp>,
+    standings: BTreeMap<RangeId, Standing>,
+    /// The nodes that must not be asked, according to `obs`.
+    needed_for_quorum: BTreeSet<NodeId>,
+    /// The nodes that were left out of a range that was compared.
+    left_out: BTreeSet<NodeId>,
+    last_error: String,
+    /// A node may have crashed or be frozen, so nothing more is counted.
+    is_halted: bool,
+}
+
+impl<'a> Compare<'a> {
+    /// Compares the time-series ranges of an observation, through its gateway.
+    pub fn run(self, obs: &'a Observation) -> BoxFuture<'a, Comparison> {
+        let began = self.ports.clock.now();
+        Box::pin(self.run_since(obs, began))
+    }
+
+    async fn run_since(self, obs: &Observation, began: Timestamp) -> Comparison {
+        if let Some(why) = obs.ranges.why_unknown() {
+            return Comparison::not_begun(format!("the ranges are unknown: {why}"));
+        }
+
+        let mut counter = Counter::new(self.ports, obs, self.effort, began);
+        counter.count_all(self.on_progress).await;
+        counter.settle_suspicions(self.control).await;
+        counter.into_comparison()
+    }
+}
+
+/// Lists the time-series ranges through a gateway, and compares the rows of their replicas. The listing takes
+/// its time from that for the counts.
+pub(super) async fn compare_through_gateway(ports: &Ports, gateway: &Address, effort: Effort) -> Comparison {
+    let began = ports.clock.now();
+    let until = later(began, effort.time_to_count().unwrap_or(READ_DEADLINE));
+    let Some(obs) = until_deadline(ports, until, observe_replicas(ports, gateway)).await else {
+        return Comparison::not_begun("the ranges could not be listed in time, so run status --rows");
+    };
+
+    let control = async { ports.control.clone() }.boxed();
+    Compare { ports, control, effort, on_progress: &mut |_, _| {} }.run_since(&obs, began).await
+}
+
+impl<'a> Counter<'a> {
+    fn new(ports: &'a Ports, obs: &Observation, effort: Effort, began: Timestamp) -> Self {
+        Self {
+            ports,
+            obs: obs.clone(),
+            effort,
+            until: effort.time_to_count().map(|time| later(began, time)),
+            // A range counts as skipped for lack of time until it is compared.
+            standings: series_ranges(obs)
+                .map(|range| (range.range_id, Standing::Skipped(Skip::NoTime)))
+                .collect(),
+            needed_for_quorum: needed_for_quorum(obs),
+            left_out: BTreeSet::new(),
+            last_error: String::new(),
+            is_halted: false,
+        }
+    }
+
+    fn now(&self) -> Timestamp {
+        self.ports.clock.now()
+    }
+
+    fn is_out_of_time(&self) -> bool {
+        self.until.is_some_and(|until| self.now() >= until)
+    }
+
+    /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
+    /// node may have crashed (`is_halted`), all remaining ranges are skipped for that reason.
+    async fn count_all(&mut self, on_progress: &mut (dyn FnMut(usize, usize) + Send)) {
+        let order = sample_first(&self.obs);
+        for (index, range) in order.iter().enumerate() {
+            let mut result = self.judge(*range).await;
+
+            // A replica may have moved since the ranges were listed.
+            if matches!(result, Err(Skip::Failed))
+                && !self.is_halted
+                && self.has_other_voters_now(*range).await
+            {
+                result = self.judge(*range).await;
+            }
+
+            if let Err(skip) = result
+                && (matches!(skip, Skip::Unsupported | Skip::NoTime) || self.is_halted)
+            {
+                self.standings
+                    .extend(order.iter().skip(index).map(|range| (*range, Standing::Skipped(skip))));
+                return;
+            }
+            self.standings.insert(*range, result.unwrap_or_else(Standing::Skipped));
+            on_progress(index + 1, order.len());
+        }
+    }
+
+    async fn has_other_voters_now(&mut self, range: RangeId) -> bool {
+        let voters = |obs: &Observation| obs.range(range).map(|row| live_voters(obs, row));
+        let earlier = voters(&self.obs);
+        self.observe_again().await;
+        voters(&self.obs) != earlier
+    }
+
+    /// Compares the replicas of one range.
+    async fn judge(&mut self, id: RangeId) -> Result<Standing, Skip> {
+        // The range may have disappeared since it was listed.
+        let range = self.obs.range(id).cloned().ok_or(Skip::TooFewReplicas)?;
+        let nodes = self.choose_nodes(&range)?;
+
+        let first = self.count(id, &nodes).await?;
+        let are_all_equal = first.values().min() == first.values().max();
+        if are_all_equal {
+            return Ok(Standing::Equal);
+        }
+
+        // Writers can cause a difference too, so count once more. If that fails, the difference stands.
+        let second = self.count(id, &nodes).await.unwrap_or_else(|_| first.clone());
+        let suspicion = Suspicion::new(find_short(&range, &first, &second), nodes, self.now());
+        Ok(if suspicion.is_refuted() { Standing::Equal } else { Standing::Differs(suspicion) })
+    }
+
+    /// Returns the nodes whose replicas of a range are counted, and notes those that are left out.
+    fn choose_nodes(&mut self, range: &RangeRow) -> Result<Vec<NodeId>, Skip> {
+        let mut nodes = live_voters(&self.obs, range);
+        if nodes.len() < 2 {
+            return Err(Skip::TooFewReplicas);
+        }
+        // A count can crash a damaged node, so spare those that some range needs for its quorum.
+        nodes.retain(|node| !self.needed_for_quorum.contains(node));
+        if nodes.len() < 2 {
+            return Err(Skip::Quorum);
+        }
+
+        let holders = range.replicas.iter().filter_map(|store| self.obs.node_of_store(*store));
+        self.left_out.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
+        Ok(nodes)
+    }
+
+    /// Counts the rows of a range on each of `nodes`.
+    async fn count(&mut self, range: RangeId, nodes: &[NodeId]) -> Result<Counts, Skip> {
+        if self.is_halted {
+            return Err(Skip::Failed);
+        }
+        if self.is_out_of_time() {
+            return Err(Skip::NoTime);
+        }
+
+        let query = Query::RowCounts { range, nodes: nodes.to_vec() };
+        let fetch = async { self.ports.facts.fetch(&self.obs.gateway, &query).await };
+        let answer = match self.read_in_time(fetch).await.ok_or(Skip::NoTime)? {
+            Ok(answer) => answer,
+            Err(error) if error.kind() == PortErrorKind::Unsupported => return Err(Skip::Unsupported),
+            Err(error) => {
+                self.note_failure(&error, nodes).await;
+                return Err(Skip::Failed);
+            }
+        };
+
+        let Rows::RowCounts(rows) = answer.rows else { return Err(Skip::Unsupported) };
+        let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
+        nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
+    }
+
+    /// Remembers why counting a range's rows failed. A count can crash a damaged node, so stops all counting
+    /// if the error is transient, or if a node that was `asked` is not known to answer still.
+    async fn note_failure(&mut self, error: &PortError, asked: &[NodeId]) {
+        self.last_error = error.chain();
+        self.is_halted = error.kind().is_transient();
+
+        for node in asked {
+            // This is `None` if no time is left to ask.
+            let answers = self.answers(*node).await;
+            self.is_halted |= answers != Some(true);
+            if answers == Some(false) {
+                self.last_error = format!(
+                    "{node} does not answer; if the count has crashed it, its time-series files are damaged ({})",
+                    self.last_error
+                );
+                return;
+            }
+        }
+    }
+
+    /// Returns whether a node answers a cheap query, or `None` if no time is left to ask.
+    async fn answers(&self, node: NodeId) -> Option<bool> {
+        let address = self.obs.nodes.get(&node).and_then(|node| node.sql_address.known());
+        let Some(address) = address else { return Some(false) };
+        Some(
+            self.read_in_time(fetch_reply(&*self.ports.facts, address, Query::Cluster)).await?.result.is_ok(),
+        )
+    }
+
+    /// Reads the nodes and the ranges again. Keeps the earlier view if no new one can be read.
+    async fn observe_again(&mut self) {
+        if let Some(obs) = self.read_in_time(observe_replicas(self.ports, &self.obs.gateway)).await
+            && obs.ranges.known().is_some()
+            && obs.membership.known().is_some()
+        {
+            self.needed_for_quorum = needed_for_quorum(&obs);
+            self.obs = obs;
+        }
+    }
+
+    /// Awaits a read. Returns `None` if the time runs out first, or after [`READ_DEADLINE`].
+    async fn read_in_time<T>(&self, read: impl Future<Output = T>) -> Option<T> {
+        let deadline = later(self.now(), READ_DEADLINE);
+        until_deadline(self.ports, self.until.unwrap_or(deadline).min(deadline), read).await
+    }
+
+    /// Sums up the results of all ranges: how many were compared, which replicas are short, and why the other
+    /// ranges were skipped.
+    fn into_comparison(self) -> Comparison {
+        let mut comparison = Comparison { ranges: Some(self.standings.len()), ..Comparison::default() };
+        let mut skipped: BTreeMap<Skip, usize> = BTreeMap::new();
+        for standing in self.standings.values() {
+            if let Standing::Differs(suspicion) = standing {
+                comparison.short.extend(suspicion.confirmed().cloned());
+                comparison.suspected.extend(suspicion.open().cloned());
+            }
+            match standing.why_not_compared() {
+                Some(skip) => *skipped.entry(skip).or_default() += 1,
+                None => comparison.compared += 1,
+            }
+        }
+
+        for (skip, ranges) in skipped {
+            comparison.not_compared.push(format!("{ranges} not compared: {}", self.explain(skip)));
+        }
+        if !self.left_out.is_empty() {
+            let nodes = format_node_ids(&Vec::from_iter(self.left_out));
+            comparison
+                .not_compared
+                .push(format!("not counted, because down or needed for a quorum: {nodes}"));
+        }
+        comparison
+    }
+
+    fn explain(&self, skip: Skip) -> &str {
+        match skip {
+            Skip::Unsettled => "their counts differed, and could not be settled in time",
+            Skip::Behind => "a replica has fewer rows, and is still catching up",
+            Skip::Failed => &self.last_error,
+            Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",
+            Skip::Unsupported => "that needs KWDB V3.0.1 or newer, and a source of facts that counts rows",
+            Skip::TooFewReplicas => "they have fewer than two live replicas",
+            Skip::NoTime => "the time did not allow it, so run status --rows to compare all",
+        }
+    }
+}
+
+impl Standing {
+    fn why_not_compared(&self) -> Option<Skip> {
+        match self {
+            Self::Equal => None,
+            Self::Differs(suspicion) if suspicion.confirmed().next().is_some() => None,
+            Self::Differs(suspicion) if suspicion.is_catching_up() => Some(Skip::Behind),
+            Self::Differs(_) => Some(Skip::Unsettled),
+            Self::Skipped(skip) => Some(*skip),
+        }
+    }
+}
+
+/// Reads where the replicas are, and which nodes are live.
+async fn observe_replicas(ports: &Ports, gateway: &Address) -> Observation {
+    let mut replies = Vec::new();
+    for query in [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges] {
+        replies.push(fetch_reply(&*ports.facts, gateway, query).await);
+    }
+    Observation::build(gateway, &replies, BTreeMap::new())
+}
+
+/// Awaits `work` until a deadline. Does not begin it if that has passed.
+pub(super) async fn until_deadline<T>(
+    ports: &Ports,
+    deadline: Timestamp,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    if ports.clock.now() >= deadline {
+        return None;
+    }
+    match select(pin!(work), ports.clock.await_deadline(deadline)).await {
+        Either::Left((result, _)) => Some(result),
+        Either::Right(_) => None,
+    }
+}

@@ -1,0 +1,181 @@
+//! Counts the ranges with a suspicion again, until each is confirmed or refuted, or the time is up.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared, join_all};
+use jiff::{SignedDuration, Timestamp};
+
+use super::{Counter, Skip, Standing, until_deadline};
+use crate::comparison::{Counts, Suspicion, find_short, take_turns};
+use crate::fact::Fact;
+use crate::ports::{DecommissionControl, RaftProgress};
+use crate::rows::{Query, RangeRow, Rows};
+use crate::start_command::SharedFlags;
+use crate::topology::RangeId;
+use crate::util::time::later;
+
+/// A round begins no count after this time. It would otherwise miss larger gaps under writers, because the
+/// two counts of a range would lie further apart.
+const LONGEST_PASS: SignedDuration = SignedDuration::from_secs(2);
+/// The time that the leaders get for their reports.
+const LEADERS_DEADLINE: SignedDuration = SignedDuration::from_secs(1);
+/// The two counts of a round lie this much further apart than clocks may differ. Rows expire by whole seconds.
+const MARGIN: SignedDuration = SignedDuration::from_secs(1);
+
+type Control<'a> = Shared<BoxFuture<'a, Arc<dyn DecommissionControl>>>;
+
+impl Counter<'_> {
+    pub(super) async fn settle_suspicions(&mut self, control: BoxFuture<'_, Arc<dyn DecommissionControl>>) {
+        if self.next_round().is_none() {
+            return;
+        }
+
+        let until = later(self.now(), self.effort.time_to_settle());
+        self.until = Some(until);
+        // A node counts as of its own clock, so one that is behind always lacks the newest rows.
+        let pause = self.read_max_offset().await.saturating_add(MARGIN);
+        let control = control.shared();
+
+        while let Some(begin) = self.next_round()
+            && later(begin, pause) < until
+        {
+            self.ports.clock.sleep_until(begin).await;
+            self.run_round(pause, control.clone()).await;
+        }
+    }
+
+    fn next_round(&self) -> Option<Timestamp> {
+        let due = self.open_suspicions().map(|(_, suspicion)| suspicion.due).min()?;
+        (!self.is_halted).then(|| due.max(self.now()))
+    }
+
+    fn open_suspicions(&self) -> impl Iterator<Item = (RangeId, &Suspicion)> {
+        self.standings.iter().filter_map(|(range, standing)| match standing {
+            Standing::Differs(suspicion) if suspicion.open().next().is_some() => Some((*range, suspicion)),
+            _ => None,
+        })
+    }
+
+    fn suspicion_mut(&mut self, range: RangeId) -> Option<&mut Suspicion> {
+        match self.standings.get_mut(&range)? {
+            Standing::Differs(suspicion) => Some(suspicion),
+            _ => None,
+        }
+    }
+
+    async fn read_max_offset(&self) -> SignedDuration {
+        let answer = self.read_in_time(self.ports.facts.fetch(&self.obs.gateway, &Query::StartFlags)).await;
+        let rows = match answer.and_then(Result::ok).map(|answer| answer.rows) {
+            Some(Rows::StartFlags(rows)) => rows,
+            _ => Vec::new(),
+        };
+        let offsets = rows.iter().filter_map(|row| Some(row.flags.known()?.max_offset));
+        offsets.max().unwrap_or(SharedFlags::default().max_offset)
+    }
+
+    /// Counts the ranges that are due, waits once for `pause`, and counts them again.
+    async fn run_round(&mut self, pause: SignedDuration, control: Control<'_>) {
+        let began = self.now();
+        let due = self.due_ranges();
+        let reports = self.ask_leaders(&due, control).await;
+        self.observe_again().await;
+
+        let pass_ends = later(self.now(), LONGEST_PASS);
+        let mut first_counts = Vec::new();
+        for id in due {
+            if self.now() >= pass_ends {
+                break;
+            }
+            if let Some((report, Standing::Differs(suspicion))) =
+                reports.get(&id).zip(self.standings.get_mut(&id))
+            {
+                suspicion.note_report(report, &self.obs);
+            }
+            first_counts.extend(self.count_suspects(id).await);
+        }
+        if first_counts.is_empty() || self.is_halted {
+            return;
+        }
+
+        self.ports.clock.sleep_until(later(self.now(), pause)).await;
+        for (range, first) in first_counts {
+            self.finish_round(&range, &first, began).await;
+        }
+    }
+
+    /// Returns the ranges whose round is due. Each suspected node comes early, in case the time runs out.
+    fn due_ranges(&self) -> Vec<RangeId> {
+        let now = self.now();
+        let due = BTreeMap::from_iter(self.open_suspicions().filter(|(_, suspicion)| suspicion.due <= now));
+
+        let replicas = due.values().flat_map(|suspicion| suspicion.open());
+        let mut ranges = take_turns(replicas.map(|replica| (replica.node, replica.range)));
+        ranges.sort_by_key(|range| due.get(range).map(|suspicion| suspicion.rounds_to_go()));
+        ranges
+    }
+
+    /// Makes the first count of a range's round.
+    async fn count_suspects(&mut self, id: RangeId) -> Option<(RangeRow, Counts)> {
+        // The table has been dropped, or the range merged into another.
+        let Some(range) = self.obs.range(id).cloned() else {
+            self.standings.insert(id, Standing::Skipped(Skip::TooFewReplicas));
+            return None;
+        };
+
+        let mut needed = self.suspicion_mut(id)?.counted.clone();
+        needed.retain(|node| self.obs.nodes.get(node).is_some_and(|node| node.holds(&range)));
+        let counts = match self.choose_nodes(&range) {
+            Ok(nodes) if needed.iter().all(|node| nodes.contains(node)) => self.count(id, &nodes).await.ok(),
+            _ => None,
+        };
+
+        if counts.is_none() {
+            let now = self.now();
+            self.suspicion_mut(id)?.note_failure(now);
+        }
+        Some((range, counts?))
+    }
+
+    async fn finish_round(&mut self, range: &RangeRow, first: &Counts, began: Timestamp) {
+        let nodes = Vec::from_iter(first.keys().copied());
+        let second = self.count(range.range_id, &nodes).await;
+        let now = self.now();
+        let Some(suspicion) = self.suspicion_mut(range.range_id) else { return };
+
+        match second {
+            Ok(second) => suspicion.note_round(find_short(range, first, &second), nodes, began),
+            Err(_) => suspicion.note_failure(now),
+        }
+        if suspicion.is_refuted() {
+            self.standings.insert(range.range_id, Standing::Equal);
+        }
+    }
+
+    /// Asks the leaders of the `due` ranges how far the replicas have caught up. Omits a range in its first
+    /// round, and one for which no leader answers.
+    async fn ask_leaders(&self, due: &[RangeId], control: Control<'_>) -> BTreeMap<RangeId, RaftProgress> {
+        let lasting = self.open_suspicions().filter(|(_, suspicion)| suspicion.has_survived_a_round());
+        let ranges = Vec::from_iter(lasting.map(|(range, _)| range).filter(|range| due.contains(range)));
+        if ranges.is_empty() {
+            return BTreeMap::new();
+        }
+
+        let live = self.obs.nodes.values().filter(|node| node.is_available == Fact::Known(true));
+        let addresses = Vec::from_iter(live.filter_map(|node| node.address.known()));
+        let asking = async {
+            let control = control.await;
+            let deadline = LEADERS_DEADLINE.unsigned_abs();
+            join_all(addresses.iter().map(|node| control.raft_progress(node, &ranges, deadline))).await
+        };
+
+        let until = later(self.now(), LEADERS_DEADLINE.saturating_mul(2));
+        let answers = until_deadline(self.ports, until, asking).await.unwrap_or_default();
+        let mut reports = Vec::from_iter(answers.into_iter().filter_map(|answer| answer.ok()?).flatten());
+
+        // If two nodes claim to lead a range, the higher Raft term is the newer one, and wins in the map.
+        reports.sort_by_key(|report| report.term);
+        reports.into_iter().map(|report| (report.range, report)).collect()
+    }
+}
