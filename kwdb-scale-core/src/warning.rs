@@ -89,6 +89,9 @@ pub enum WarningKind {
     /// A leaving node could not be recommissioned, so KWDB may be dropping live replicas. The guard keeps
     /// trying.
     RecommissionFailed = 27,
+    /// A member went down while its rows were counted. Another count may crash it again, so call a person
+    /// before the next plan, start or resume.
+    CountCrashed = 28,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

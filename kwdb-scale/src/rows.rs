@@ -28,13 +28,15 @@ pub struct RowStatus {
     /// The statements with which a person cures the short replicas. `None` if none is short, or if the
     /// finding says why they must not run.
     pub rewrite: Option<Rewrite>,
-    /// The other findings of the comparison, such as a suspicion that could not be settled.
+    /// The other findings of the comparison, such as a suspicion that could not be settled, or a crash.
     pub warnings: Vec<Finding>,
 }
 
 impl Cluster {
-    /// Compares the rows of the replicas of all time-series ranges. Call it after a power cut. Changes
-    /// nothing.
+    /// Compares the rows of the replicas of all time-series ranges. Call it after a power cut.
+    ///
+    /// It writes nothing, but **a count can crash a member whose files are damaged.** The comparison then
+    /// ends, and names it in [`Comparison::crashes`]. No member is counted that a quorum needs.
     ///
     /// `on_progress` gets the number of ranges that were counted, and the number of all. The time grows with
     /// the square of that number, and a difference takes from 12 s to two minutes more to settle. You may drop the

@@ -10,6 +10,7 @@
 //! A count can crash a node whose files are torn, as a client's query can. So no node is asked that a quorum
 //! depends on. While a member is down and still has replicas, that is usually every node.
 
+mod crash;
 mod effort;
 mod rewrite;
 mod suspicion;
@@ -19,6 +20,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+pub use self::crash::Crash;
 pub use self::effort::Effort;
 pub use self::rewrite::Rewrite;
 pub(crate) use self::rewrite::{NoRewrite, may_cache_ranges, rule_that_keeps_duplicates};
@@ -33,6 +35,8 @@ use crate::topology::{NodeId, RangeId, format_node_ids};
 pub const CHECK: &str = "replica-rows";
 /// The name of the check that reports [suspected](Comparison::suspected) replicas.
 pub const UNSETTLED_CHECK: &str = "replica-rows-unsettled";
+/// The name of the check that reports [crashes](Comparison::crashes).
+pub const CRASH_CHECK: &str = "count-crashed";
 
 /// Maximum number of tables that one sentence names.
 const MOST_TABLES: usize = 5;
@@ -53,6 +57,8 @@ pub struct Comparison {
     /// The replicas that had fewer rows in their last count, which could be neither confirmed nor refuted in
     /// time.
     pub suspected: Vec<ShortReplica>,
+    /// The members that went down while they were counted. The comparison has ended there.
+    pub crashes: Vec<Crash>,
 }
 
 /// A replica that has fewer rows than another replica of its range.
@@ -127,7 +133,7 @@ impl fmt::Display for ShortReplica {
 /// Returns `true` for a finding that rests on a comparison, so that only another one can change it.
 #[doc(hidden)]
 pub fn is_reported_by(finding: &Finding) -> bool {
-    [CHECK, UNSETTLED_CHECK].contains(&finding.check.as_str())
+    [CHECK, UNSETTLED_CHECK, CRASH_CHECK].contains(&finding.check.as_str())
 }
 
 /// Names the nodes and the tables of short replicas, and the sum of the missing rows.

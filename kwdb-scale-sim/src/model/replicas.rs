@@ -190,6 +190,7 @@ impl Cluster {
 
         let finishes_at = arrives + self.rng.between(self.config.timings.change);
         self.events.push(finishes_at, Event::Finish { range: range_index, number });
+        self.crash_damaged_sender(range_index);
     }
 
     /// Leaves a learner on `store` in up to `count` ranges, as copies do whose rollback has failed. Each

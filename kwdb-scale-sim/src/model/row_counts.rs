@@ -19,8 +19,12 @@ const ROWS_WHILE_BEHIND: u64 = 880;
 
 impl Cluster {
     /// Empties each time-series replica of a node, as a power cut can. The node keeps its replicas and its
-    /// leases.
+    /// leases. It no longer reads [torn files](Self::tear_files).
     pub fn lose_rows(&mut self, node: NodeId) {
+        for store in self.stores.iter_mut().filter(|store| store.node == node) {
+            store.has_torn_files = false;
+        }
+
         let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
         for range in self.ranges.iter_mut().filter(|range| range.kind == RangeKind::TimeSeries) {
             range.lacking_rows.extend(range.voters.iter().filter(|store| stores.contains(store)));
@@ -64,7 +68,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Damages the time-series files of a node. It keeps running, but each count of its rows crashes it.
+    /// Damages the time-series files of a node. It keeps running, but each count of its rows crashes it,
+    /// and so does each copy of a time-series range that it sends.
     pub fn tear_files(&mut self, node: NodeId) {
         for store in self.stores.iter_mut().filter(|store| store.node == node) {
             store.has_torn_files = true;
@@ -79,6 +84,15 @@ impl Cluster {
             |node: &&NodeId| self.stores.iter().any(|store| store.node == **node && store.has_torn_files);
         if let Some(member) = nodes.iter().find(is_torn).and_then(|node| self.member(*node)) {
             self.kill_node(&member.address.clone());
+        }
+    }
+
+    /// Kills the leaseholder of a time-series range if it has damaged files, because it counts the rows of
+    /// each copy that it sends (ts_engine.cpp).
+    pub(super) fn crash_damaged_sender(&mut self, range: usize) {
+        let range = self.ranges.get(range).filter(|range| range.kind == RangeKind::TimeSeries);
+        if let Some(sender) = range.and_then(|range| self.node_of(range.leaseholder?)) {
+            self.crash_first_damaged_node(&[sender]);
         }
     }
 

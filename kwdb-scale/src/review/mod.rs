@@ -93,6 +93,10 @@ impl Review {
 impl Cluster {
     /// Plans a change without modifying the cluster. Pass the plan to [`start`](Self::start).
     ///
+    /// Planning [counts the rows](Self::compare_rows) of time-series replicas, **which can crash a member
+    /// whose files a power cut has damaged.** The check `count-crashed` then refuses the change. Call a person
+    /// instead of planning again. In a [`Review`], `assessment.rows` has that member as a value.
+    ///
     /// Right after another change, use [`plan_within`](Self::plan_within), which waits for the cluster to
     /// settle. To show a person the warnings and the cost first, use [`review`](Self::review).
     ///
@@ -118,7 +122,7 @@ impl Cluster {
     /// Checks and plans a change, and estimates its cost, without modifying the cluster.
     ///
     /// Takes a [`Change`], or a [`ReviewRequest`] to wait for temporary refusals to clear. A refusal is part
-    /// of the result, not an error.
+    /// of the result, not an error. Like [`plan`](Self::plan), this can crash a member with damaged files.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {

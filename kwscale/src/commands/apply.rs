@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use kwdb_scale::{Cluster, Error, Plan, Review};
+use kwdb_scale::{Cluster, Error, Plan, Review, WarningKind};
 use kwdb_scale_core::execute::End;
 
 use super::detach::{detach, leave_terminal};
@@ -83,7 +83,10 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
 
     // Give no advice if this operation has yielded to a concurrent one. The advice would be to recommission
     // the node that the other one is removing.
-    if exit == Exit::Refused && operation.ledger().yielded_to.is_empty() {
+    // Nor review the change again after a crash, because that would count the same node.
+    let has_crashed_a_member =
+        operation.warnings().iter().any(|warning| warning.kind == WarningKind::CountCrashed);
+    if exit == Exit::Refused && operation.ledger().yielded_to.is_empty() && !has_crashed_a_member {
         advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }
     warn_never_start_again(ui, exit, &gone);

@@ -688,6 +688,17 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::find_open_suspicions,
     },
     Check {
+        name: comparison::CRASH_CHECK,
+        what: "no member went down while its rows were counted",
+        source: "damaged time-series files crash a node at each count, and a copy runs one (ts_engine.cpp)",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
+        repair: Refuses(Harm),
+        inputs: &[Rows],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: replica_rows::find_crashes,
+    },
+    Check {
         name: "follower-reads",
         what: "in `status`: the setting with which rows are rewritten is not left on",
         source: "kv.kvserver.qps_ts_follower_read_threshold (distsql_physical_planner.go)",

@@ -99,6 +99,11 @@ pub(super) fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.warn_if(goes_ahead(cx) || rule_that_keeps_duplicates(cx.obs).is_some())]
 }
 
+pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
+    let crashes = cx.comparison().into_iter().flat_map(|rows| &rows.crashes);
+    crashes.map(|crash| Problem::new(crash.describe()).cure(crash.cure())).collect()
+}
+
 /// Warns while the setting of a rewrite is left on.
 pub(super) fn warn_of_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(Some(threshold)) = cx.obs.setting(FOLLOWER_READS) else { return Vec::new() };

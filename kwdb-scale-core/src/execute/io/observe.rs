@@ -103,7 +103,10 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
         );
     }
     if has_error(PortErrorKind::Unreachable) {
-        summary.push_str("; if the members run, this machine may be cut off from them");
+        summary.push_str(
+            "; if the members run, this machine may be cut off from them; if a node exits at each start after a \
+             power cut, read logs/TsEngine.log in its store, and \"After a power cut\" in docs/operations.md",
+        );
     }
     summary
 }

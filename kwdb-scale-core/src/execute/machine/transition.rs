@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
-use crate::comparison::{Comparison, describe_suspicion};
+use crate::comparison::{Comparison, Crash, describe_suspicion};
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
@@ -567,9 +567,11 @@ impl Transition<'_> {
         }
         self.notify(Progress::Detail { text: comparison.to_string() });
 
-        // Warn only in mid-operation. At the start the checks report short replicas, and at the end the
-        // result does.
-        if self.state.comparisons.wanted() == Some(Occasion::Midway) {
+        let occasion = self.state.comparisons.wanted();
+        self.state.comparisons.finish(comparison.clone());
+
+        // At the start the checks report short replicas, and at the end the result does.
+        if occasion == Some(Occasion::Midway) {
             for warning in self.state.ledger.short_replica_warnings() {
                 self.warn(warning);
             }
@@ -578,7 +580,16 @@ impl Transition<'_> {
                 self.warn(Warning::new(WarningKind::Untested, text));
             }
         }
-        self.state.comparisons.finish(comparison);
+
+        let crash_warnings = comparison.crashes.iter().map(Crash::warning);
+        match steps::stages::rows::stop_for_crash(self.state, &comparison) {
+            // No poll comes first, because it may find no quorum, and blame the network.
+            Some(stopped) if occasion == Some(Occasion::Start) => {
+                self.warn_without_note(crash_warnings);
+                self.stop(stopped);
+            }
+            _ => crash_warnings.for_each(|warning| self.warn(warning)),
+        }
     }
 
     /// Warns of each short replica. Returns lines for the run's ending: the result of the last comparison of

@@ -23,6 +23,9 @@ pub(in crate::execute) struct Comparisons {
     is_needless: bool,
     wanted: Option<Occasion>,
     last: Option<(Occasion, Comparison)>,
+    /// A comparison during which a member went down. It stands for all later ones, which could crash that
+    /// member again.
+    fatal: Option<Comparison>,
 }
 
 impl Comparisons {
@@ -48,7 +51,9 @@ impl Comparisons {
 
     /// Asks for a comparison, unless this occasion has had one.
     pub(in crate::execute) fn want(&mut self, occasion: Occasion) {
-        if self.result(occasion).is_none() {
+        if let Some(fatal) = &self.fatal {
+            self.last = Some((occasion, fatal.clone()));
+        } else if self.result(occasion).is_none() {
             self.wanted = Some(occasion);
         }
     }
@@ -63,6 +68,9 @@ impl Comparisons {
 
     /// Keeps a comparison as the result for the occasion that has asked for it.
     pub(in crate::execute) fn finish(&mut self, comparison: Comparison) {
+        if !comparison.crashes.is_empty() {
+            self.fatal = Some(comparison.clone());
+        }
         self.last = self.wanted.take().map(|occasion| (occasion, comparison));
     }
 

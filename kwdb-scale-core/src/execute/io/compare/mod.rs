@@ -1,9 +1,9 @@
 //! Counts the rows of time-series replicas, and settles each difference before it reports one.
 //!
 //! On V3.2.1, a count crashes a node whose stored counts are zeroed and whose block headers are cut short.
-//! Its liveness shows that only seconds later, so after an error the pass continues only if each node that
-//! was asked still answers.
+//! So after an error, counting continues only once the members see that each counted node is up.
 
+mod aftermath;
 mod settle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,13 +14,14 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either, select};
 use jiff::{SignedDuration, Timestamp};
 
+use self::aftermath::Aftermath;
 use super::observe::fetch_reply;
 use crate::comparison::{
-    Comparison, Counts, Effort, Suspicion, find_short, live_voters, needed_for_quorum, sample_first,
+    Comparison, Counts, Crash, Effort, Suspicion, find_short, live_voters, needed_for_quorum, sample_first,
     series_ranges,
 };
 use crate::observation::Observation;
-use crate::ports::{DecommissionControl, PortError, PortErrorKind, Ports};
+use crate::ports::{DecommissionControl, PortErrorKind, Ports};
 use crate::rows::{Query, RangeRow, Rows};
 use crate::topology::{Address, NodeId, RangeId, format_node_ids};
 use crate::util::time::later;
@@ -73,6 +74,7 @@ struct Counter<'a> {
     last_error: String,
     /// A node may have crashed or be frozen, so nothing more is counted.
     is_halted: bool,
+    crashes: Vec<Crash>,
 }
 
 impl<'a> Compare<'a> {
@@ -122,6 +124,7 @@ impl<'a> Counter<'a> {
             left_out: BTreeSet::new(),
             last_error: String::new(),
             is_halted: false,
+            crashes: Vec::new(),
         }
     }
 
@@ -213,12 +216,22 @@ impl<'a> Counter<'a> {
 
         let query = Query::RowCounts { range, nodes: nodes.to_vec() };
         let fetch = async { self.ports.facts.fetch(&self.obs.gateway, &query).await };
-        let answer = match self.read_in_time(fetch).await.ok_or(Skip::NoTime)? {
-            Ok(answer) => answer,
-            Err(error) if error.kind() == PortErrorKind::Unsupported => return Err(Skip::Unsupported),
-            Err(error) => {
-                self.note_failure(&error, nodes).await;
+        let answer = match self.read_in_time(fetch).await {
+            Some(Ok(answer)) => answer,
+            Some(Err(error)) if error.kind() == PortErrorKind::Unsupported => return Err(Skip::Unsupported),
+            Some(Err(error)) => {
+                self.last_error = error.chain();
+                self.halt_unless_up(nodes).await;
                 return Err(Skip::Failed);
+            }
+            None => {
+                let is_out_of_time = self.is_out_of_time();
+                if !is_out_of_time {
+                    self.last_error = format!("a count had no answer within {READ_DEADLINE:#}");
+                }
+                // KWDB goes on with a count that we have abandoned.
+                self.halt_unless_up(nodes).await;
+                return Err(if is_out_of_time && !self.is_halted { Skip::NoTime } else { Skip::Failed });
             }
         };
 
@@ -227,33 +240,19 @@ impl<'a> Counter<'a> {
         nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
     }
 
-    /// Remembers why counting a range's rows failed. A count can crash a damaged node, so stops all counting
-    /// if the error is transient, or if a node that was `asked` is not known to answer still.
-    async fn note_failure(&mut self, error: &PortError, asked: &[NodeId]) {
-        self.last_error = error.chain();
-        self.is_halted = error.kind().is_transient();
-
-        for node in asked {
-            // This is `None` if no time is left to ask.
-            let answers = self.answers(*node).await;
-            self.is_halted |= answers != Some(true);
-            if answers == Some(false) {
-                self.last_error = format!(
-                    "{node} does not answer; if the count has crashed it, its time-series files are damaged ({})",
-                    self.last_error
-                );
-                return;
+    async fn halt_unless_up(&mut self, counted: &[NodeId]) {
+        match aftermath::watch(self.ports, &self.obs, counted).await {
+            Aftermath::Unharmed { gateway } => self.obs.gateway = gateway,
+            Aftermath::WentDown(nodes) => {
+                self.is_halted = true;
+                self.last_error = format!("{} went down during a count", format_node_ids(&nodes));
+                self.crashes = Crash::of_all(&self.obs, &nodes);
+            }
+            Aftermath::Unknown => {
+                self.is_halted = true;
+                self.last_error = format!("{} did not all answer after a count", format_node_ids(counted));
             }
         }
-    }
-
-    /// Returns whether a node answers a cheap query, or `None` if no time is left to ask.
-    async fn answers(&self, node: NodeId) -> Option<bool> {
-        let address = self.obs.nodes.get(&node).and_then(|node| node.sql_address.known());
-        let Some(address) = address else { return Some(false) };
-        Some(
-            self.read_in_time(fetch_reply(&*self.ports.facts, address, Query::Cluster)).await?.result.is_ok(),
-        )
     }
 
     /// Reads the nodes and the ranges again. Keeps the earlier view if no new one can be read.
@@ -298,7 +297,7 @@ impl<'a> Counter<'a> {
                 .not_compared
                 .push(format!("not counted, because down or needed for a quorum: {nodes}"));
         }
-        comparison
+        Comparison { crashes: self.crashes, ..comparison }
     }
 
     fn explain(&self, skip: Skip) -> &str {

@@ -2,5 +2,6 @@
 
 pub(in crate::execute) mod preflight;
 pub(in crate::execute) mod recheck;
+pub(in crate::execute) mod rows;
 pub(in crate::execute) mod suspend;
 pub(in crate::execute) mod undo;

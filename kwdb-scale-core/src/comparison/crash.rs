@@ -1,0 +1,69 @@
+//! The members that went down while their rows were counted, and what a person can do about them.
+
+use serde::Serialize;
+
+use super::{live_voters, series_ranges};
+use crate::observation::Observation;
+use crate::rows::RangeRow;
+use crate::topology::NodeId;
+use crate::warning::{Warning, WarningKind};
+
+/// A member that went down or restarted while its rows were counted. Its time-series files are probably
+/// damaged, so that each further count crashes it again, and so does each copy that it sends.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Crash {
+    /// The member.
+    pub node: NodeId,
+    /// `true` if every range keeps its quorum while the crashed members stay off.
+    pub may_stay_off: bool,
+    /// `true` if each of its time-series ranges has another live voter, which has not crashed.
+    pub has_other_holders: bool,
+}
+
+impl Crash {
+    /// `obs` is from before the `nodes` went down.
+    pub(crate) fn of_all(obs: &Observation, nodes: &[NodeId]) -> Vec<Self> {
+        let count_others =
+            |range: &RangeRow| live_voters(obs, range).iter().filter(|voter| !nodes.contains(voter)).count();
+        let mut ranges = obs.ranges.known().into_iter().flatten();
+        let may_stay_off = ranges.all(|range| count_others(range) > range.replicas.len() / 2);
+
+        let mut crashes = Vec::new();
+        for node in nodes.iter().filter_map(|node| obs.nodes.get(node)) {
+            let mut held = series_ranges(obs).filter(|range| node.holds(range));
+            let has_other_holders = held.all(|range| count_others(range) > 0);
+            crashes.push(Self { node: node.id, may_stay_off, has_other_holders });
+        }
+        crashes
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        format!(
+            "{} went down while its rows were counted; if its time-series files are damaged, each count and each \
+             copy crashes it",
+            self.node
+        )
+    }
+
+    pub(crate) fn cure(&self) -> String {
+        let mut cure = String::from(if self.may_stay_off {
+            "read logs/TsEngine.log in its store; you may leave it off and replace it with --gone, and keep its store"
+        } else {
+            "a quorum needs it, so start it again; then read logs/TsEngine.log in its store"
+        });
+
+        cure.push_str(if self.has_other_holders {
+            "; only if that log shows damage, and after you have copied the store, you may start it without its \
+             time-series rows, but never all holders of a range"
+        } else {
+            "; it has the last live copy of some ranges, so copy the store, and change nothing in it"
+        });
+        cure + " (\"After a power cut\" in docs/operations.md)"
+    }
+
+    pub(crate) fn warning(&self) -> Warning {
+        let text = format!("{}; {}", self.describe(), self.cure());
+        Warning::new(WarningKind::CountCrashed, text).with_node(self.node)
+    }
+}

@@ -1,0 +1,144 @@
+//! Finds out whether a count that has failed has taken a member down.
+//!
+//! A node that does not answer us may only be cut off from this machine. So the members decide, and they need
+//! up to 15 s to see that its liveness has expired.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use jiff::{SignedDuration, Timestamp};
+
+use super::until_deadline;
+use crate::fact::Fact;
+use crate::observation::gone::is_down;
+use crate::observation::{Node, Observation, Reply};
+use crate::ports::{PortErrorKind, Ports};
+use crate::rows::Query;
+use crate::topology::{Address, NodeId};
+use crate::util::time::later;
+
+const PATIENCE: SignedDuration = SignedDuration::from_secs(20);
+const READ_DEADLINE: SignedDuration = SignedDuration::from_secs(3);
+const PAUSE: SignedDuration = SignedDuration::from_secs(1);
+
+pub(super) enum Aftermath {
+    /// The counted nodes are up, and this member answers.
+    Unharmed {
+        gateway: Address,
+    },
+    WentDown(Vec<NodeId>),
+    /// This machine may be cut off from the cluster.
+    Unknown,
+}
+
+/// The answers of the members that were live before the count.
+#[derive(Default)]
+struct Views {
+    seen: BTreeMap<NodeId, Observation>,
+    silent: BTreeMap<NodeId, PortErrorKind>,
+}
+
+/// Watches the `counted` nodes until the members show whether they are up. `before` precedes the count.
+pub(super) async fn watch(ports: &Ports, before: &Observation, counted: &[NodeId]) -> Aftermath {
+    let until = later(ports.clock.now(), PATIENCE);
+    let mut first_expirations = BTreeMap::new();
+    loop {
+        let views = Views::read(ports, before).await;
+        let went_down = views.find_restarted_or_down(before, counted);
+        if !went_down.is_empty() {
+            return Aftermath::WentDown(went_down);
+        }
+
+        // A silent node is up if it renews its liveness.
+        let mut are_all_up = true;
+        for node in counted.iter().filter(|node| views.silent.contains_key(node)) {
+            let expiration = views.latest_expiration(*node);
+            are_all_up &= expiration.is_some_and(|now| now > *first_expirations.entry(*node).or_insert(now));
+        }
+        if are_all_up && let Some(gateway) = views.choose_gateway(&before.gateway) {
+            return Aftermath::Unharmed { gateway };
+        }
+
+        if ports.clock.now() >= until {
+            return views.judge_silence(counted);
+        }
+        ports.clock.sleep_until(later(ports.clock.now(), PAUSE)).await;
+    }
+}
+
+impl Views {
+    async fn read(ports: &Ports, before: &Observation) -> Self {
+        let until = later(ports.clock.now(), READ_DEADLINE);
+        let live = before.nodes.values().filter(|node| node.is_available == Fact::Known(true));
+        let reads = live.filter_map(|node| {
+            let reading = until_deadline(ports, until, read_view(ports, node.sql_address.known()?));
+            Some(async move { (node.id, reading.await.unwrap_or(Err(PortErrorKind::Deadline))) })
+        });
+
+        let mut views = Self::default();
+        for (node, result) in join_all(reads).await {
+            match result {
+                Ok(view) => drop(views.seen.insert(node, view)),
+                Err(kind) => drop(views.silent.insert(node, kind)),
+            }
+        }
+        views
+    }
+
+    fn sightings(&self, node: NodeId) -> impl Iterator<Item = (&Observation, &Node)> {
+        self.seen.values().filter_map(move |view| Some((view, view.nodes.get(&node)?)))
+    }
+
+    fn latest_expiration(&self, node: NodeId) -> Option<Timestamp> {
+        self.sightings(node).filter_map(|(_, seen)| seen.expiration.known().copied()).max()
+    }
+
+    /// Without a quorum, healthy members lose their liveness too. So a restart is the better evidence, and
+    /// after it an address that refuses connections.
+    fn find_restarted_or_down(&self, before: &Observation, counted: &[NodeId]) -> Vec<NodeId> {
+        let has_restarted = |node: &NodeId| {
+            let Some(started) = before.nodes.get(node).and_then(|node| node.started_at.known()) else {
+                return false;
+            };
+            self.sightings(*node).any(|(_, seen)| seen.started_at.known().is_some_and(|now| now > started))
+        };
+        let restarted = Vec::from_iter(counted.iter().copied().filter(has_restarted));
+        if !restarted.is_empty() {
+            return restarted;
+        }
+
+        let is_seen_down = |node: &NodeId| self.sightings(*node).any(|(view, seen)| is_down(view, seen));
+        let mut down = Vec::from_iter(counted.iter().copied().filter(|node| self.silent.contains_key(node)));
+        if down.iter().any(|node| self.is_unreachable(*node)) {
+            down.retain(|node| self.is_unreachable(*node));
+        }
+        down.retain(is_seen_down);
+        down
+    }
+
+    fn is_unreachable(&self, node: NodeId) -> bool {
+        self.silent.get(&node) == Some(&PortErrorKind::Unreachable)
+    }
+
+    fn choose_gateway(&self, earlier: &Address) -> Option<Address> {
+        let mut gateways = self.seen.values().map(|view| &view.gateway);
+        gateways.clone().find(|gateway| *gateway == earlier).or(gateways.next()).cloned()
+    }
+
+    /// Without a quorum, the nodes that run accept connections and then hang. A crashed one accepts none.
+    fn judge_silence(&self, counted: &[NodeId]) -> Aftermath {
+        let has_lost_quorum =
+            self.seen.is_empty() && self.silent.keys().any(|node| !self.is_unreachable(*node));
+        let ended = Vec::from_iter(counted.iter().copied().filter(|node| self.is_unreachable(*node)));
+        if has_lost_quorum && !ended.is_empty() { Aftermath::WentDown(ended) } else { Aftermath::Unknown }
+    }
+}
+
+async fn read_view(ports: &Ports, gateway: &Address) -> Result<Observation, PortErrorKind> {
+    let mut replies = Vec::new();
+    for query in [Query::Liveness, Query::Nodes] {
+        let answer = ports.facts.fetch(gateway, &query).await.map_err(|error| error.kind())?;
+        replies.push(Reply { gateway: gateway.clone(), query, result: Ok(answer) });
+    }
+    Ok(Observation::build(gateway, &replies, BTreeMap::new()))
+}
