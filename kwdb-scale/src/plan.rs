@@ -32,7 +32,7 @@ impl Plan {
     /// Approves the clearing of old data. `consent` must be the [`Plan::consent`](CorePlan::consent) token of
     /// this plan, supplied by a person who has reviewed it. Plans that clear no data do not need approval.
     pub fn approve(self, consent: impl Into<String>) -> Start {
-        Start { plan: self.0, consent: Some(consent.into()), by: None }
+        Start { consent: Some(consent.into()), ..Start::from(self) }
     }
 
     /// Sets the initiator, such as a user of your service, for [`Snapshot::by`](crate::Snapshot::by) and
@@ -77,6 +77,7 @@ pub struct Start {
     pub(crate) plan: CorePlan,
     pub(crate) consent: Option<String>,
     pub(crate) by: Option<String>,
+    pub(crate) counts_rows: bool,
 }
 
 impl Start {
@@ -84,11 +85,17 @@ impl Start {
     pub fn by(self, who: impl Into<String>) -> Self {
         Self { by: Some(who.into()), ..self }
     }
+
+    /// Lets a repair end without a count of rows. The journal does not record this, so a resume counts again.
+    /// Has no effect on any other change.
+    pub fn without_counting(self) -> Self {
+        Self { counts_rows: false, ..self }
+    }
 }
 
 impl From<Plan> for Start {
     fn from(plan: Plan) -> Self {
-        Self { plan: plan.0, consent: None, by: None }
+        Self { plan: plan.0, consent: None, by: None, counts_rows: true }
     }
 }
 

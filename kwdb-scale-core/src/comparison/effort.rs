@@ -1,4 +1,4 @@
-//! How much time a comparison gets.
+//! How much time a comparison gets, and which nodes it may risk.
 
 use jiff::SignedDuration;
 
@@ -17,6 +17,12 @@ pub enum Effort {
 }
 
 impl Effort {
+    /// Returns `true` if no node is counted that a quorum needs. Before a repair, that gains nothing: a damaged
+    /// node would crash on its first copy instead, which comes after the mark.
+    pub(crate) fn spares_quorum(self) -> bool {
+        self != Self::BeforeRepair
+    }
+
     /// Returns the time for counting each range once. `None` is without a limit.
     pub(crate) fn time_to_count(self) -> Option<SignedDuration> {
         match self {

@@ -7,8 +7,8 @@
 //! Counts show neither wrong values, nor a loss that all replicas share, nor a gap that is smaller than the
 //! writes during a count.
 //!
-//! A count can crash a node whose files are torn, as a client's query can. So no node is asked that a quorum
-//! depends on. While a member is down and still has replicas, that is usually every node.
+//! A count can crash a node whose files are torn, as a client's query can. So only the plan of a repair asks
+//! a node that a quorum depends on. While a member is down and still has replicas, that is usually every node.
 
 mod crash;
 mod effort;

@@ -40,10 +40,12 @@ impl Controller {
         appraisal: &Appraisal,
         id: &str,
         others: &[HostName],
+        rows: &SharedRows,
     ) -> Result<Operation, Error> {
         let past = appraisal.operation(id)?;
         let lost = past.ledger().plan.gone();
-        let rows = &SharedRows::default();
+        // A mere test is not worth a count of the survivors that a quorum needs.
+        let rows = if lost.is_empty() { rows } else { &SharedRows::without_counting() };
         let planned = repair::plan_with_any(others, |host| {
             let change =
                 if lost.is_empty() { Change::add(host) } else { Change::replace(lost.clone(), host).gone() };
@@ -82,9 +84,14 @@ impl Controller {
         &self,
         appraisal: &Appraisal,
         change: Change,
+        rows: &SharedRows,
     ) -> Result<Operation, Error> {
         let cluster = &self.cluster;
-        let plan = cluster.plan(appraisal.desired.with_options(change)).await;
+        let plan = async {
+            let request = cluster.request_for(appraisal.desired.with_options(change))?;
+            cluster.review_once(&request, rows).await?.into_plan()
+        };
+        let plan = plan.await;
         let plan = self.unless_outdated(appraisal, plan).await?;
         self.reporter.report_warnings(&plan);
 
@@ -103,9 +110,10 @@ impl Controller {
         node: NodeId,
         host: &HostName,
         spares: &[HostName],
+        rows: &SharedRows,
     ) -> Result<Operation, Error> {
         let loss = Loss { node, host, fences: &appraisal.conclusion.fences };
-        let planned = loss.plan(&self.cluster, &appraisal.desired, spares).await;
+        let planned = loss.plan(&self.cluster, &appraisal.desired, spares, rows).await;
         let Repair { plan, still_runs, route } = self.unless_outdated(appraisal, planned).await?;
         self.reporter.report_warnings(&plan);
 

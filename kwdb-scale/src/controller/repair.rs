@@ -5,6 +5,7 @@ use kwdb_scale_core::execute::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Mismatch, Observation};
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
+use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::decide::Fences;
@@ -41,16 +42,15 @@ impl Loss<'_> {
         cluster: &Cluster,
         desired: &Desired,
         spares: &[HostName],
+        rows: &SharedRows,
     ) -> Result<Repair, Error> {
-        // The attempts share one comparison of the replicas' rows.
-        let rows = SharedRows::default();
         let planning = plan_with_any(spares, |spare| {
             let change = if spare.is_some() {
                 Change::replace([self.node], spare)
             } else {
                 Change::remove([self.node])
             };
-            self.plan_change(cluster, desired.with_options(change.gone()), &rows)
+            self.plan_change(cluster, desired.with_options(change.gone()), rows)
         });
         planning.await
     }
@@ -64,7 +64,8 @@ impl Loss<'_> {
         rows: &SharedRows,
     ) -> Result<Repair, Error> {
         let request = cluster.request_for(change)?;
-        let mut review = cluster.review_once(&request, rows).await?;
+        let uncounted = SharedRows::without_counting();
+        let mut review = cluster.review_once(&request, &uncounted).await?;
 
         // The configured login of the lost host may lead to another machine, which says nothing about the
         // lost node.
@@ -76,13 +77,14 @@ impl Loss<'_> {
         // were off. They refuse again if the members see the node live.
         let still_runs = review.assessment.refused()
             && review.assessment.refusals().all(|finding| finding.check == "gone-down");
-        let mut findings = review.assessment.findings.clone();
+        let first_findings = review.assessment.findings.clone();
         let diagnosis = diagnose(&review.observation, self.node, still_runs.then_some(Clue::ProcessRuns));
-        let plan = if still_runs {
+        if still_runs {
             review.observation.hosts.insert(self.host.clone(), Fact::unknown("its machine is switched off"));
-            let assessment = cluster.assess(&review.observation, &request, Awaited::default(), rows).await;
-            findings.extend_from_slice(&assessment.findings);
-            cluster.plan_or_refuse(&review.observation, &request, &assessment).await?
+        }
+        let observation = review.observation.clone();
+        let mut plan = if still_runs {
+            plan_on(cluster, &observation, &request, &uncounted).await?
         } else {
             review.into_plan()?
         };
@@ -92,11 +94,32 @@ impl Loss<'_> {
             return Err(ineffective_fence_error(self.host));
         }
         let may_run = still_runs || mismatch.is_some();
-        match self.fences.objection(&findings, may_run) {
-            Some(objection) => Err(objection_error(self.host, objection, diagnosis)),
-            None => Ok(Repair { plan, still_runs, route }),
+        let must_allow_fence = |plan: &Plan| {
+            let objection = self.fences.objection(&[&first_findings[..], &plan.findings].concat(), may_run);
+            objection.map_or(Ok(()), |objection| Err(objection_error(self.host, objection, diagnosis)))
+        };
+        must_allow_fence(&plan)?;
+
+        // A count can crash a survivor that the quorum needs, so it comes after every other objection.
+        if observation.has_series() {
+            if let Some(objection) = machine::find_other_user(cluster, &observation, self.node, route).await {
+                return Err(objection_error(self.host, objection, diagnosis));
+            }
+            plan = plan_on(cluster, &observation, &request, rows).await?;
+            must_allow_fence(&plan)?;
         }
+        Ok(Repair { plan, still_runs, route })
     }
+}
+
+async fn plan_on(
+    cluster: &Cluster,
+    observation: &Observation,
+    request: &Request,
+    rows: &SharedRows,
+) -> Result<Plan, Error> {
+    let assessment = cluster.assess(observation, request, Awaited::default(), rows).await;
+    cluster.plan_or_refuse(observation, request, &assessment).await
 }
 
 /// Calls `plan` with each host in turn, and returns the first success, or else the error for the first host.

@@ -13,6 +13,7 @@ use super::{Alert, Controller, Decision, Report, Wait};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
 use crate::operation::Operation;
+use crate::review::SharedRows;
 
 /// The number of decisions in one round, if they keep turning out to be outdated.
 const MOST_DECISIONS: usize = 3;
@@ -107,23 +108,26 @@ impl Controller {
     /// Carries out a decision, and waits until its operation has ended or stopped.
     async fn act(&mut self, appraisal: &Appraisal) -> Result<(), Error> {
         let decision = &appraisal.conclusion.decision;
+        let rows = &SharedRows::default();
         // These futures are large, and would otherwise fill the stack of a debug build.
         let starting = match decision {
             Decision::Nothing | Decision::Wait(_) | Decision::CallPerson(_) => return Ok(()),
             Decision::Resume(id) => self.resume(appraisal, id).boxed(),
             Decision::Withdraw { operation, others, .. } => {
-                self.withdraw(appraisal, operation, others).boxed()
+                self.withdraw(appraisal, operation, others, rows).boxed()
             }
             Decision::FinishRemoval { operation, node, host } => {
                 self.finish_removal(appraisal, operation, *node, host).boxed()
             }
-            Decision::Add(host) => self.start_change(appraisal, Change::add([host.clone()])).boxed(),
-            Decision::Remove { node, .. } => self.start_change(appraisal, Change::remove([*node])).boxed(),
+            Decision::Add(host) => self.start_change(appraisal, Change::add([host.clone()]), rows).boxed(),
+            Decision::Remove { node, .. } => {
+                self.start_change(appraisal, Change::remove([*node]), rows).boxed()
+            }
             Decision::Retire { node, .. } => {
-                self.start_change(appraisal, Change::remove([*node]).gone()).boxed()
+                self.start_change(appraisal, Change::remove([*node]).gone(), rows).boxed()
             }
             Decision::Repair { node, host, spares } => {
-                self.start_repair(appraisal, *node, host, spares).boxed()
+                self.start_repair(appraisal, *node, host, spares, rows).boxed()
             }
         };
         let result = match starting.await {

@@ -106,7 +106,7 @@ impl Cluster {
             notes.extend(Progress::from_warning(Warning::new(WarningKind::HookSkipped, text)));
         }
 
-        let Start { plan, consent, by } = order;
+        let Start { plan, consent, by, counts_rows } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
         // The new id must sort after the newest one, even if the clock has stepped back.
@@ -125,6 +125,9 @@ impl Cluster {
 
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
+        }
+        if !counts_rows {
+            operation.skip_row_counts();
         }
         operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),

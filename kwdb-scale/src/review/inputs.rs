@@ -52,7 +52,7 @@ impl Caller for CheckInputs {
     }
 
     async fn compare_rows(&self, observation: &Observation, effort: Effort) -> Option<Comparison> {
-        if self.rows.get().is_none() {
+        if self.rows.needs_count() {
             self.rows.set(Some(self.cluster.compare_rows_with(observation, effort, &mut |_, _| {}).await));
         }
         self.rows.get()

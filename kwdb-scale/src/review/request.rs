@@ -49,6 +49,15 @@ impl<'a> ReviewRequest<'a> {
         Self { patience, ..self }
     }
 
+    /// Counts no rows of time-series replicas, so that no member with damaged files crashes. Short replicas
+    /// then go unseen. The plan does not record this choice; let only a person make it.
+    ///
+    /// Start such a repair with [`Start::without_counting`](crate::Start::without_counting). Any other change
+    /// still counts when it starts.
+    pub fn without_counting(self) -> Self {
+        Self { rows: SharedRows::without_counting(), ..self }
+    }
+
     /// Uses the comparison of an earlier review, if there is one, instead of counting rows again.
     #[doc(hidden)]
     pub fn reusing(self, rows: Option<Comparison>) -> Self {

@@ -6,9 +6,20 @@ use kwdb_scale_core::comparison::Comparison;
 
 /// The first attempt that needs the comparison makes it.
 #[derive(Clone, Default)]
-pub(crate) struct SharedRows(Arc<Mutex<Option<Comparison>>>);
+pub(crate) struct SharedRows {
+    comparison: Arc<Mutex<Option<Comparison>>>,
+    forbids_counting: bool,
+}
 
 impl SharedRows {
+    pub(crate) fn without_counting() -> Self {
+        Self { forbids_counting: true, ..Self::default() }
+    }
+
+    pub(crate) fn needs_count(&self) -> bool {
+        !self.forbids_counting && self.slot().is_none()
+    }
+
     pub(crate) fn get(&self) -> Option<Comparison> {
         self.slot().clone()
     }
@@ -18,6 +29,6 @@ impl SharedRows {
     }
 
     fn slot(&self) -> MutexGuard<'_, Option<Comparison>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.comparison.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -26,7 +26,10 @@ pub(crate) use init::{CompletionsArgs, InitArgs};
 #[cfg(feature = "lab")]
 pub(crate) use lab::{HostsArg, LabAdd, LabCommand, LabNode, LabRun, LoginArg, MethodArg, UpArgs};
 pub(crate) use operation::{EventsArg, HistoryArgs, PauseArgs, RunArgs, WatchArgs};
-pub(crate) use request::{ChangeCommand, RequestOptions, change_line, effective_options, names_in};
+pub(crate) use request::{
+    ChangeCommand, RequestOptions, SKIPS_ONLY_IN_REPAIR, change_line, effective_options, may_be_repair,
+    names_in,
+};
 
 /// Add, remove and replace nodes of a KWDB cluster safely.
 #[derive(Debug, Parser)]
@@ -186,6 +189,9 @@ pub(crate) struct ApplyArgs {
     /// The token that the plan printed. Required if the plan clears old data.
     #[arg(long, value_name = "TOKEN")]
     pub(crate) consent: Option<String>,
+    /// For a plan with --gone: do not count the rows of time-series replicas at the end.
+    #[arg(long)]
+    pub(crate) skip_row_count: bool,
     /// The directory of journals. The default is kwscale-journal beside cluster.toml. With a shared store,
     /// only --gone accepts this.
     #[arg(long, value_name = "DIR")]

@@ -115,6 +115,17 @@ pub(crate) struct RequestOptions {
         help_heading = "Moving data"
     )]
     pub(crate) short_replicas: ShortReplicasArg,
+    /// With --gone: do not count the rows of time-series replicas, which can crash a damaged node.
+    #[arg(long, global = true, help_heading = "Moving data")]
+    pub(crate) skip_row_count: bool,
+}
+
+pub(crate) const SKIPS_ONLY_IN_REPAIR: &str =
+    "--skip-row-count is only for a change with --gone, because any other can wait for a cure: leave it out";
+
+/// Returns `true` for a goal with `--gone`. A list of members makes a repair only if it omits a dead node.
+pub(crate) fn may_be_repair(goal: &Goal) -> bool {
+    goal.is_repair() || goal.extra_options().unlisted_gone
 }
 
 /// Parses a positive duration of at most one year.
@@ -291,6 +302,10 @@ impl RequestOptions {
     /// Rejects options that have no effect on `change`, because the user expects something that would not
     /// happen.
     pub(crate) fn reject_ineffective(&self, change: &ChangeCommand) -> Result<(), Failure> {
+        if self.skip_row_count && !may_be_repair(&self.goal(change)) {
+            return Err(Failure::usage(SKIPS_ONLY_IN_REPAIR));
+        }
+
         let (kind, why) = match change {
             ChangeCommand::ScaleOut { .. } => ("scale-out", "no node leaves"),
             ChangeCommand::ScaleIn { gone: true, .. } => {

@@ -13,7 +13,7 @@ use super::plan::{
 use super::running::{must_be_idle, open_with_journals, run_and_report};
 use super::tidy::tidy_after_success;
 use super::until;
-use crate::cli::{ApplyArgs, Global};
+use crate::cli::{ApplyArgs, Global, SKIPS_ONLY_IN_REPAIR};
 use crate::failure::{Exit, Failure};
 use crate::open::prepare_journal_dir;
 use crate::screen::gone_machines::{describe_gone_machines, warn_never_start_again};
@@ -35,6 +35,10 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
             "--consent has no effect on plan {}, which clears no old data: leave it out",
             plan.id
         )));
+    }
+
+    if args.skip_row_count && !plan.request.operation.is_repair() {
+        return Err(Failure::usage(SKIPS_ONLY_IN_REPAIR));
     }
 
     let (cluster, journals) = open_with_journals(global, args.journal.as_deref()).await?;
@@ -76,7 +80,8 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
 
     let gone = describe_gone_machines(&cluster, &plan);
-    let operation = cluster.start(approved_plan).await?;
+    let order = if args.skip_row_count { approved_plan.without_counting() } else { approved_plan };
+    let operation = cluster.start(order).await?;
     let exit =
         run_and_report(ui, global, &survey.journals, operation.clone(), args.journal.as_deref(), args.run)
             .await?;
@@ -141,6 +146,9 @@ async fn apply_detached(
     let mut words: Vec<OsString> = vec!["apply".into(), "/dev/stdin".into()];
     if let Some(consent) = &args.consent {
         words.extend([OsString::from("--consent"), OsString::from(consent)]);
+    }
+    if args.skip_row_count {
+        words.push("--skip-row-count".into());
     }
     if let Some(until) = args.run.until {
         words.push(format!("--until={until}").into());

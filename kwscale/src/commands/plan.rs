@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kwdb_scale::{Change, Cluster, Comparison, Cure, Error, Forecast, Plan, Review, ReviewRequest};
+use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan, Review, ReviewRequest};
 use kwdb_scale_core::assess::{Change as Resolved, Choice, Finding, OperationKind, Remedy};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
@@ -124,7 +124,7 @@ async fn make_plan(
     }
 
     if let Some(file) = &options.output {
-        say_how_to_apply(ui, global, &cluster, &review.observation, plan, file).await;
+        say_how_to_apply(ui, global, options, &cluster, &review.observation, plan, file).await;
     } else if !plan.is_empty() && !ui.json() {
         ui.say("nothing was saved: add -o plan.json to apply this plan");
     }
@@ -135,6 +135,7 @@ async fn make_plan(
 async fn say_how_to_apply(
     ui: &Ui,
     global: &Global,
+    options: &RequestOptions,
     cluster: &Cluster,
     observation: &Observation,
     plan: &Plan,
@@ -151,7 +152,9 @@ async fn say_how_to_apply(
 
     ui.say(format_args!("plan {} written to {}; carry it out with:", plan.id, file.display()));
     let consent = plan.consent().map(|token| format!(" --consent {token}")).unwrap_or_default();
-    let apply = format!("apply {}{consent}", quoted(file));
+    let skips_count = options.skip_row_count && plan.request.operation.is_repair();
+    let skip = if skips_count { " --skip-row-count" } else { "" };
+    let apply = format!("apply {}{consent}{skip}", quoted(file));
     ui.say(format_args!("  {}", command(global, apply)));
 }
 
@@ -201,7 +204,9 @@ pub(crate) async fn commands_after_refusal(
     file: &Path,
 ) -> Vec<String> {
     let change = change_of(plan);
-    let Ok(review) = cluster.review(change.clone()).await else { return Vec::new() };
+    let Ok(review) = cluster.review(suggested_commands::trial(change.clone())).await else {
+        return Vec::new();
+    };
     if review.plan.is_none() {
         let cures = suggest_commands(global, cluster, &review, Some(file)).await;
         if !cures.is_empty() {
@@ -241,7 +246,7 @@ fn forecast_lines(forecast: &Forecast) -> Vec<String> {
 /// Returns the request to review a plan's change again, without comparing the rows of replicas. Planning has
 /// compared them, and the start does so again.
 pub(super) fn review_without_rows(plan: &Plan) -> ReviewRequest<'static> {
-    ReviewRequest::new(change_of(plan)).reusing(Some(Comparison::default()))
+    ReviewRequest::new(change_of(plan)).without_counting()
 }
 
 /// Shows the plan with a current forecast, and asks for confirmation.
@@ -310,7 +315,14 @@ async fn open_and_review(
     }
 
     let waiting = report_waiting(ui);
-    let review = cluster.review(ReviewRequest::new(change).patience(patience).on_wait(waiting)).await?;
+    let mut request = ReviewRequest::new(change).patience(patience).on_wait(waiting);
+    if options.skip_row_count {
+        ui.say(
+            "warning: no rows are counted, so the repair may copy short replicas; run status --rows after it",
+        );
+        request = request.without_counting();
+    }
+    let review = cluster.review(request).await?;
 
     if let Some(host) = install_model_parsed_as_host(&review) {
         return Err(Failure::usage(format!(

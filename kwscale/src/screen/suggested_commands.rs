@@ -12,7 +12,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::request::{Certificates, OldData, Options, Redistribution, Request};
 use kwdb_scale_core::topology::NodeId;
 
-use crate::cli::{Global, change_line, effective_options};
+use crate::cli::{Global, change_line, effective_options, may_be_repair};
 use crate::terminal::text::quoted;
 
 /// Appended to a suggested `plan` command if the cluster is still recovering.
@@ -122,6 +122,15 @@ pub(crate) async fn plan(
     Some(command(global, format_args!("plan {arguments}{output}")))
 }
 
+/// Returns the request to review a change that nobody has asked for yet. That of a repair would count the rows
+/// of members that a quorum needs, which a suggestion is not worth.
+pub(crate) fn trial(change: Change) -> ReviewRequest<'static> {
+    if may_be_repair(change.goal()) {
+        return ReviewRequest::new(change).without_counting();
+    }
+    ReviewRequest::new(change)
+}
+
 /// Reviews a change, and adds the options that its refusals ask for. Returns the arguments for `plan`, or
 /// `None` if the change is still refused.
 async fn acceptable_plan_arguments(
@@ -132,7 +141,7 @@ async fn acceptable_plan_arguments(
     let goal = change.goal().clone();
     let mut options = effective_options(change.chosen_options(), &goal);
     loop {
-        let request = ReviewRequest::new(Change::from(goal.clone()).options(options));
+        let request = trial(Change::from(goal.clone()).options(options));
         let review = cluster.review(request.reusing(rows.clone())).await.ok()?;
         if review.plan.is_some() {
             return Some(change_line(&goal, options));

@@ -228,7 +228,7 @@ fn advise_copying_stores(why: NoRewrite) -> String {
 fn cure_before_repair(cx: &Context<'_>) -> String {
     format!(
         "the repair can copy replicas that lack rows, and {} may have the best copy, so start it instead if you can; once \
-         it is marked, leave it off and keep its disks",
+         it is marked, leave it off and keep its disks; status --rows can count only after the repair",
         format_node_ids(&cx.change.remove)
     )
 }

@@ -17,7 +17,7 @@ use crate::details::Details;
 use crate::execute::event::Checks;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply};
-use crate::plan::gateways;
+use crate::plan::{gateways, plan_assessed};
 use crate::policy::Policy;
 use crate::ports::{PortErrorKind, Ports, StopNode};
 use crate::request::{Finish, Goal, Request};
@@ -87,9 +87,8 @@ pub(super) async fn check_in_poll(
     gather_and_check(ports, observation, Details::build(observation, replies), checks, policy, caller).await
 }
 
-/// Runs the checks that are due. Unless they refuse, gathers two slow inputs where needed, and checks again:
-/// a dry run of the nodes' stops, and a comparison of the replicas' rows. Then adds the findings of the
-/// caller's own checks.
+/// Runs the checks that are due, and those of the caller. Unless they refuse, gathers two slow inputs where
+/// needed, and checks again: a dry run of the nodes' stops, and a comparison of the replicas' rows.
 async fn gather_and_check(
     ports: &Ports,
     observation: &Observation,
@@ -120,15 +119,33 @@ async fn gather_and_check(
 
     let Some(caller) = caller else { return assessment };
 
-    // This comes last, because it is slow. An operation compares between its polls instead.
-    if when == When::Plan && !assessment.refused() && copies_series(observation, &assessment.change) {
-        details.rows = caller.compare_rows(observation, effort_for(&request.operation)).await;
-        assessment = run_checks(when, observation, Some(&details), request, policy);
+    let own_findings =
+        if Input::Caller.is_needed(when) { caller.check(observation, request).await } else { Vec::new() };
+    let judged = with_rules_of(caller, &own_findings, assessment.clone());
+
+    // An operation compares the rows between its polls.
+    if when != When::Plan || !copies_series(observation, &assessment.change) {
+        return judged;
     }
 
-    if Input::Caller.is_needed(when) {
-        assessment.findings.extend(caller.check(observation, request).await);
+    // A count can crash a damaged node, so risk that only for a change that could begin.
+    let is_refused = if request.operation.is_repair() {
+        plan_assessed(observation, judged.clone(), request, policy).is_err()
+    } else {
+        // A short replica withdraws a warning that the caller may refuse.
+        assessment.refused() || own_findings.iter().any(|finding| finding.severity == Severity::Refuse)
+    };
+    if is_refused {
+        return judged;
     }
+
+    details.rows = caller.compare_rows(observation, effort_for(&request.operation)).await;
+    with_rules_of(caller, &own_findings, run_checks(when, observation, Some(&details), request, policy))
+}
+
+/// Adds the findings of the caller's checks, and turns the warnings that it does not accept into refusals.
+fn with_rules_of(caller: &dyn Caller, own_findings: &[Finding], mut assessment: Assessment) -> Assessment {
+    assessment.findings.extend_from_slice(own_findings);
     for finding in &mut assessment.findings {
         if finding.severity == Severity::Warn && caller.refuses(&finding.check) {
             finding.severity = Severity::Refuse;

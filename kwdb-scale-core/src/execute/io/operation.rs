@@ -243,6 +243,12 @@ impl Operation {
         self.driver.machine.ignore_streams();
     }
 
+    /// Lets this run of a repair count no rows. Has no effect on any other operation.
+    #[doc(hidden)]
+    pub fn skip_row_counts(&mut self) {
+        self.driver.machine.skip_row_counts();
+    }
+
     /// States that these machines will never come back, so that the operation no longer waits for them.
     ///
     /// For a leaving node, this replaces only the proof that its process has ended. The node must still be

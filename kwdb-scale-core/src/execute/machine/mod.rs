@@ -140,6 +140,12 @@ impl Machine {
         self.state.gone.note_statement(machines);
     }
 
+    pub(in crate::execute) fn skip_row_counts(&mut self) {
+        if self.state.is_repair() {
+            self.state.comparisons.skip_all();
+        }
+    }
+
     pub(super) fn ignore_streams(&mut self) {
         self.state.record(Record::StreamsIgnored, &mut self.effects);
     }

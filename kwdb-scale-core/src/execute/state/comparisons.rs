@@ -19,7 +19,7 @@ pub(in crate::execute) enum Occasion {
 pub(in crate::execute) struct Comparisons {
     /// The last list of ranges had time-series ones.
     has_series: bool,
-    /// The change copies no time-series range.
+    /// The change copies no time-series range, or a person wants its repair without a count.
     is_needless: bool,
     wanted: Option<Occasion>,
     last: Option<(Occasion, Comparison)>,

@@ -195,7 +195,9 @@ impl<'a> Counter<'a> {
             return Err(Skip::TooFewReplicas);
         }
         // A count can crash a damaged node, so spare those that some range needs for its quorum.
-        nodes.retain(|node| !self.needed_for_quorum.contains(node));
+        if self.effort.spares_quorum() {
+            nodes.retain(|node| !self.needed_for_quorum.contains(node));
+        }
         if nodes.len() < 2 {
             return Err(Skip::Quorum);
         }
