@@ -29,8 +29,8 @@ pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
-    balances_series, copies_series, enabled_streams, enables_unit, flag_conflicts, ignores_streams,
-    is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
+    advise_rewrite, balances_series, copies_series, enabled_streams, enables_unit, flag_conflicts,
+    ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;
@@ -97,6 +97,15 @@ impl Change {
             (false, false) => OperationKind::Replace,
         };
         Self { kind, add, remove }
+    }
+
+    /// Takes the hosts and the node ids of a goal that is part of a plan, and so was resolved already.
+    fn as_named(goal: &Goal) -> Self {
+        let ids = goal.leaving().iter().filter_map(|node| match node {
+            NodeRef::Id(id) => Some(*id),
+            NodeRef::Host(_) => None,
+        });
+        Self::new(goal.joining().to_vec(), ids.collect())
     }
 
     /// Describes the change briefly, such as `scale-in of n5 (node 6)`. `name` formats a node.
@@ -200,6 +209,7 @@ pub(crate) fn run_checks(
         // Skip resolving the request: the host may have the address of a dead node that the operation
         // replaces.
         When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
+        When::Copy => (Change::as_named(&request.operation), Vec::new()),
         _ => resolve::resolve_with_remedies(obs, request),
     };
     let due = catalogue().iter().filter(|check| check.runs(when));

@@ -13,6 +13,14 @@ use crate::request::{Redistribution, ShortReplicas};
 use crate::topology::{NodeId, format_node_ids};
 use crate::warning::{Warning, WarningKind};
 
+impl Record {
+    /// Returns `true` for the record of a short replica that a comparison has found.
+    #[doc(hidden)]
+    pub fn reports_short_replica(&self) -> bool {
+        matches!(self, Self::SettingFound { name, .. } if name == SHORT_REPLICA)
+    }
+}
+
 impl Ledger {
     /// Returns the journal records for a `comparison` of row counts: a warning for each node with a short
     /// replica.
@@ -72,18 +80,21 @@ impl Ledger {
     }
 
     /// Returns `true` if the new nodes are not expected to copy a short replica before its node is marked.
-    /// That holds if no node joins, if the rebalancing of time-series ranges is off, or if the check for
-    /// short replicas has found them and still let the plan pass, without being told to ignore them.
+    /// That holds if no node joins, if the rebalancing of time-series ranges is off, or if the plan is the
+    /// cure.
     fn are_joins_safe(&self) -> bool {
         let plan = &self.plan;
-        let is_planned_cure =
-            !self.ignores_short_replicas() && plan.findings.iter().any(|finding| finding.check == CHECK);
         plan.change.add.is_empty()
             || plan.request.options.redistribution != Redistribution::Leave
-            || is_planned_cure
+            || self.is_planned_cure()
     }
 
-    fn ignores_short_replicas(&self) -> bool {
+    /// Returns `true` if the plan has passed beside short replicas, without being told to ignore them.
+    pub(crate) fn is_planned_cure(&self) -> bool {
+        !self.ignores_short_replicas() && self.plan.findings.iter().any(|finding| finding.check == CHECK)
+    }
+
+    pub(crate) fn ignores_short_replicas(&self) -> bool {
         self.goal.extra_options().short_replicas == ShortReplicas::Ignore
     }
 
@@ -97,7 +108,7 @@ impl Ledger {
     /// Returns the warning that new copies may lack rows too. `loss` says which rows a node lacks.
     fn short_replica_warning(&self, loss: &str) -> Warning {
         let mut text = format!(
-            "{loss}; copies of its replicas lack them too, so run status --rows after this operation"
+            "{loss}; copies of its replicas lack them too, until they are rewritten: status --rows shows whether that is still needed"
         );
 
         let gone = self.plan.gone();

@@ -3,7 +3,7 @@
 use super::Cause::{Asked, DataLoss, Failure, Harm, WrongTarget};
 use super::InRepair::{Refuses, Same, Skipped, Warns};
 use super::Input::{Caller, Cluster, Configuration, Hosts, Journals, Queries, Rows, StopTrial};
-use super::When::{Installed, Mark, Plan, Start, Status};
+use super::When::{Copy, Installed, Mark, Plan, Start, Status};
 use super::{
     Check, Input, Problem, Severities, Subject, When, addresses, authority, capacity, certificates, cluster,
     configuration, flags, free_space, gone, holders, hosts, install, localities, machine, means, members,
@@ -671,7 +671,7 @@ static CATALOGUE: &[Check] = &[
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
         repair: Warns,
         inputs: &[Cluster, Rows],
-        when: &[Plan, Start, Status],
+        when: &[Plan, Start, Mark, Copy, Status],
         subject: None,
         run: replica_rows::find_short_replicas,
     },
@@ -683,7 +683,7 @@ static CATALOGUE: &[Check] = &[
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
         repair: Warns,
         inputs: &[Cluster, Rows],
-        when: &[Plan, Start, Status],
+        when: &[Plan, Start, Mark, Copy, Status],
         subject: None,
         run: replica_rows::find_open_suspicions,
     },
@@ -694,7 +694,7 @@ static CATALOGUE: &[Check] = &[
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
         repair: Refuses(Harm),
         inputs: &[Rows],
-        when: &[Plan, Start, Status],
+        when: &[Plan, Start, Mark, Copy, Status],
         subject: None,
         run: replica_rows::find_crashes,
     },

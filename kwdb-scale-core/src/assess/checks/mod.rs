@@ -50,7 +50,7 @@ pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub use localities::survives_loss_of_a_zone;
 pub(crate) use rate::time_budget;
-pub(crate) use replica_rows::copies_series;
+pub(crate) use replica_rows::{advise_rewrite, copies_series};
 pub(crate) use service::enables_unit;
 pub(crate) use settings::{balances_series, switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
@@ -145,6 +145,8 @@ pub(crate) enum When {
     Installed,
     /// An operation is about to mark nodes, after a resume or a change of the members.
     Mark,
+    /// An operation is about to start a node or to end a pause, after an interruption.
+    Copy,
     /// The status of the cluster is read, without a request.
     Status,
 }

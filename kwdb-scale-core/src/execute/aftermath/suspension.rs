@@ -59,6 +59,24 @@ impl Ledger {
             .collect()
     }
 
+    /// Returns a request for the hosts that have yet to join, and the nodes that have yet to be emptied. If
+    /// there are none, it has the hosts that have joined, because balancing still fills them.
+    pub(in crate::execute) fn rest_of_plan(&self) -> Request {
+        let mut hosts = Vec::new();
+        let mut nodes = Vec::new();
+        for step in self.plan.steps.iter().skip(self.cursor) {
+            match step {
+                Step::Join { host, .. } => hosts.push(host.clone()),
+                Step::AwaitEmpty { nodes: emptied } => nodes.extend(emptied.iter().copied().map(NodeRef::Id)),
+                _ => {}
+            }
+        }
+        if hosts.is_empty() && nodes.is_empty() {
+            hosts.clone_from(&self.plan.change.add);
+        }
+        Request { operation: Goal::Replace { nodes, hosts }, ..self.plan.request.clone() }
+    }
+
     /// Returns a request to remove `nodes` with the options of this operation.
     pub(in crate::execute) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
         let Options { finish, drain, pace, batch, .. } = self.plan.request.options;

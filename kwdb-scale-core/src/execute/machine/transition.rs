@@ -348,7 +348,7 @@ impl Transition<'_> {
     }
 
     /// Carries out a step's verdict. An action that needs witnesses waits while there are too few, and a mark
-    /// may first have its checks repeated (`Recheck`).
+    /// or a start may first have its checks repeated (`Recheck`).
     fn follow_verdict(&mut self, verdict: Verdict, looked: &Looked, obs: &Observation) {
         match verdict {
             Verdict::Again => self.poll(),
@@ -362,6 +362,9 @@ impl Transition<'_> {
             Verdict::Moving(reason) => self.wait_for_moves(reason),
             Verdict::Unfit(problems) => self.return_to_preflight(problems),
             Verdict::Act(Act::Mark { nodes }) if steps::stages::recheck::is_due(self.state, obs, &nodes) => {
+                self.begin(Stage::Recheck)
+            }
+            Verdict::Act(Act::Start { .. }) if steps::stages::rows::must_be_compared(self.state) => {
                 self.begin(Stage::Recheck)
             }
             Verdict::Act(act) => self.queue_action(act),
@@ -480,7 +483,10 @@ impl Transition<'_> {
                 order.certify = Some(steps::certify::job(state, self.at, job));
             }
             // Marking the node again after this recommission needs fresh checks.
-            Act::Recommission { .. } => state.clearance.expire_recheck(),
+            Act::Recommission { .. } => {
+                state.clearance.expire_recheck();
+                state.comparisons.note_recommission();
+            }
             _ => {}
         }
         Some(order)
@@ -584,7 +590,7 @@ impl Transition<'_> {
         let crash_warnings = comparison.crashes.iter().map(Crash::warning);
         match steps::stages::rows::stop_for_crash(self.state, &comparison) {
             // No poll comes first, because it may find no quorum, and blame the network.
-            Some(stopped) if occasion == Some(Occasion::Start) => {
+            Some(stopped) if matches!(occasion, Some(Occasion::Start | Occasion::Copy)) => {
                 self.warn_without_note(crash_warnings);
                 self.stop(stopped);
             }

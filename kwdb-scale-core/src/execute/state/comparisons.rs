@@ -11,14 +11,18 @@ pub(in crate::execute) enum Occasion {
     Start,
     /// The operation is resumed, or has taken a decommission over.
     Midway,
+    /// The operation is about to copy again, after a resume or a recommission. A short replica stops it.
+    Copy,
     /// The end state is verified.
     End,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Comparisons {
-    /// The last list of ranges had time-series ones.
-    has_series: bool,
+    /// The last list of ranges had time-series ones. `None` before the first list.
+    has_series: Option<bool>,
+    /// Nothing has been copied for a while, so the next mark or join needs a comparison of its own.
+    is_outdated: bool,
     /// The change copies no time-series range, or a person wants its repair without a count.
     is_needless: bool,
     wanted: Option<Occasion>,
@@ -32,17 +36,32 @@ impl Comparisons {
     /// Asks for a comparison if the operation is resumed between its preflight and its final verification.
     pub(in crate::execute) fn at_resume(ledger: &Ledger) -> Self {
         let is_at_end = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Verify { .. }) | None);
-        Self { wanted: (ledger.admitted && !is_at_end).then_some(Occasion::Midway), ..Self::default() }
+        let wanted = (ledger.admitted && !is_at_end).then_some(Occasion::Midway);
+        Self { wanted, is_outdated: ledger.admitted, ..Self::default() }
     }
 
     pub(in crate::execute) fn note_ranges(&mut self, obs: &Observation) {
         if obs.ranges.known().is_some() {
-            self.has_series = series_ranges(obs).next().is_some();
+            self.has_series = Some(series_ranges(obs).next().is_some());
         }
     }
 
     pub(in crate::execute) fn has_series(&self) -> bool {
-        self.has_series
+        self.has_series == Some(true)
+    }
+
+    /// Returns `true` if the next mark or join must wait for a comparison.
+    pub(in crate::execute) fn must_precede_copying(&self) -> bool {
+        self.is_outdated && !self.is_needless && self.has_series != Some(false)
+    }
+
+    pub(in crate::execute) fn allow_copying(&mut self) {
+        self.is_outdated = false;
+    }
+
+    pub(in crate::execute) fn note_recommission(&mut self) {
+        self.is_outdated = true;
+        self.last.take_if(|(occasion, _)| *occasion == Occasion::Copy);
     }
 
     pub(in crate::execute) fn skip_all(&mut self) {
@@ -60,7 +79,7 @@ impl Comparisons {
 
     /// Returns the occasion that waits for a comparison, unless there is nothing to compare.
     pub(in crate::execute) fn wanted(&self) -> Option<Occasion> {
-        if self.is_needless || !self.has_series {
+        if self.is_needless || !self.has_series() {
             return None;
         }
         self.wanted

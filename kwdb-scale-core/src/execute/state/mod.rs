@@ -101,7 +101,7 @@ pub(super) enum Stage {
     Suspend,
     /// Ends a suspension.
     Continue,
-    /// Interrupts a step to repeat the checks before it sets a mark.
+    /// Interrupts a step to repeat the checks before it sets a mark or starts a node.
     Recheck,
 }
 
@@ -218,13 +218,14 @@ impl State {
         let follows_plan =
             matches!(self.ending.course, Course::Finish | Course::PauseAt(_)) && self.ending.halt.is_none();
         let mut steps_ahead = self.ledger.plan.steps.iter().skip(self.ledger.cursor);
+        let is_its_turn = match (self.comparisons.wanted(), self.stage) {
+            (None, _) => false,
+            (Some(Occasion::Copy), stage) => matches!(stage, Stage::Recheck | Stage::Continue),
+            (Some(_), Stage::Preflight | Stage::Step) => !steps_ahead.any(|step| self.is_urgent_mark(step)),
+            (Some(_), _) => false,
+        };
 
-        self.comparisons.wanted().is_some()
-            && follows_plan
-            && !self.members().is_empty()
-            && matches!(self.stage, Stage::Preflight | Stage::Step)
-            && !self.is_guarding()
-            && !steps_ahead.any(|step| self.is_urgent_mark(step))
+        is_its_turn && follows_plan && !self.members().is_empty() && !self.is_guarding()
     }
 
     /// Returns `true` for a mark that must not be delayed. That of a repair lets KWDB replace dead replicas.

@@ -1,8 +1,9 @@
 //! Checks that the remaining members can still take over, before a new mark if the operation was resumed or
-//! the members have changed.
+//! the members have changed. Before a new mark or join, it also [compares the rows](super::rows).
 //!
 //! Other operations may have removed members, and disks may have filled, since the preflight.
 
+use super::rows;
 use crate::assess::When;
 use crate::execute::event::Checks;
 use crate::execute::state::State;
@@ -10,6 +11,7 @@ use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::observation::Observation;
+use crate::plan::Step;
 use crate::topology::NodeId;
 
 /// Number of polls in which the checks must fail before the operation stops. They span the time by which the
@@ -23,14 +25,22 @@ pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[No
         return false;
     }
 
-    state.clearance.is_recheck_due(&state.unmarked_by_others(obs))
+    state.clearance.is_recheck_due(&state.unmarked_by_others(obs)) || rows::must_be_compared(state)
 }
 
-/// Returns the checks for removing the nodes that leave next, and are not marked yet.
+/// Returns the checks before a join, or for removing the nodes that leave next and are not marked yet.
 pub(in crate::execute) fn checks(state: &State) -> Checks {
+    if precedes_join(state) {
+        return rows::checks(state, When::Copy, state.ledger.rest_of_plan());
+    }
+
     let mut nodes = state.ledger.leaving_next();
     nodes.retain(|node| !state.roster.is_marked(*node));
-    Checks::new(When::Mark, state.ledger.removal_of(nodes))
+    rows::checks(state, When::Mark, state.ledger.removal_of(nodes))
+}
+
+fn precedes_join(state: &State) -> bool {
+    matches!(state.current_step(), Some(Step::Join { .. }))
 }
 
 pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
@@ -41,8 +51,20 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     }
 
     let assessment = ctx.assess(&checks(ctx.state));
+    if let Some(stop) = rows::stop_if_refused(ctx, &assessment) {
+        return stop;
+    }
+
     let refusals = Vec::from_iter(assessment.refusals());
     let Some(first) = refusals.first() else {
+        if let Some(waiting) = rows::await_comparison(ctx, &assessment) {
+            return waiting;
+        }
+        ctx.state.comparisons.allow_copying();
+        if precedes_join(ctx.state) {
+            return Verdict::Done("no short replica keeps the node from joining".to_owned());
+        }
+
         ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(obs));
         return Verdict::Done("the remaining members can still take over the data".to_owned());
     };

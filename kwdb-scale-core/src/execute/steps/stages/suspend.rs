@@ -8,6 +8,7 @@ use jiff::Timestamp;
 
 use super::preflight;
 use super::recheck::POLLS_TO_STOP;
+use super::rows;
 use super::undo;
 use crate::assess::{Finding, When};
 use crate::execute::event::{Checks, Look};
@@ -150,9 +151,17 @@ fn is_seen_down(views: &[GatewayView<'_>], node: NodeId) -> bool {
     rows.any(|(row, now)| row.expiration.is_some_and(|expiration| expiration <= now))
 }
 
-/// Returns the checks for the end of a suspension, if nodes are marked next.
+/// Returns the checks for the end of a suspension: all if nodes are marked next, and those of the rows if
+/// ranges are copied later.
 fn checks(state: &State) -> Option<Checks> {
-    Some(Checks::new(When::Start, state.ledger.next_removal()?))
+    let ledger = &state.ledger;
+    if let Some(removal) = ledger.next_removal() {
+        return Some(rows::checks(state, When::Start, removal));
+    }
+
+    let mut ahead = ledger.plan.steps.iter().skip(ledger.cursor);
+    let copies = ahead.any(|step| matches!(step, Step::Join { .. } | Step::AwaitBalance | Step::Mark { .. }));
+    copies.then(|| rows::checks(state, When::Copy, ledger.rest_of_plan()))
 }
 
 pub(in crate::execute) fn build_continuation_poll(state: &State, is_checked: bool, at: Timestamp) -> Look {
@@ -173,7 +182,7 @@ fn is_still_marked(ctx: &Ctx<'_>) -> bool {
         .any(|act| matches!(act, Act::Recommission { nodes } if nodes.iter().all(is_marked)))
 }
 
-/// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the
+/// Repeats the checks if ranges will be copied, and then sets balancing and the rate as they were before the
 /// suspension.
 pub(in crate::execute) fn decide_continuation(
     ctx: &mut Ctx<'_>,
@@ -206,14 +215,19 @@ pub(in crate::execute) fn decide_continuation(
     Verdict::Done("the pause has ended, and balancing is as before".to_owned())
 }
 
-/// Runs the checks before a paused scale-in marks its nodes again. Returns `None` if they pass, a wait while
+/// Runs the checks before a paused operation copies ranges again. Returns `None` if they pass, a wait while
 /// they refuse, and a stop if they keep refusing. `polls` counts the polls at which they have refused.
 fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> Option<Verdict> {
     let assessment = ctx.assess(checks);
-    let first_refusal = assessment.refusals().next()?;
     if is_still_marked(ctx) {
         return None;
     }
+    if let Some(stop) = rows::stop_if_refused(ctx, &assessment) {
+        return Some(stop);
+    }
+    let Some(first_refusal) = assessment.refusals().next() else {
+        return rows::await_comparison(ctx, &assessment);
+    };
 
     *polls += 1;
     // Wait longer for refusals that may pass by themselves: ranges may still be regaining the replicas that

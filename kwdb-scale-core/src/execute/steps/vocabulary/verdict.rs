@@ -98,7 +98,8 @@ impl Ctx<'_> {
     /// [`Look`](crate::execute::Look) can ask for.
     pub(in crate::execute) fn assess(&mut self, checks: &Checks) -> Assessment {
         self.assessment.take().unwrap_or_else(|| {
-            let details = Details { stopped: checks.stopped.clone(), ..self.details() };
+            let details =
+                Details { stopped: checks.stopped.clone(), rows: checks.rows.clone(), ..self.details() };
             run_checks(checks.when, self.obs, Some(&details), &checks.request, self.state.policy())
         })
     }
