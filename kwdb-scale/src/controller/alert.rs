@@ -135,6 +135,15 @@ pub enum Alert {
         /// The token for [`Desired::released`](super::Desired::released), which accepts the risk.
         token: String,
     },
+    /// A member went down while its rows were counted. While it is up, this controller begins no change,
+    /// because that would count it again.
+    #[non_exhaustive]
+    CountCrashed {
+        /// The member.
+        node: NodeId,
+        /// The token for [`Desired::released`](super::Desired::released), which allows further counts.
+        token: String,
+    },
 }
 
 /// The source of an error that has an alert of its own.
@@ -169,6 +178,7 @@ impl Alert {
             Self::DoesNotStart(_) => "does-not-start",
             Self::LateJoin { .. } => "late-join",
             Self::ZoneMajority { .. } => "zone-majority",
+            Self::CountCrashed { .. } => "count-crashed",
         }
     }
 
@@ -212,6 +222,7 @@ impl Alert {
             Self::LostInUpgrade(node)
             | Self::UnknownHost(node)
             | Self::Decommissioning(node)
+            | Self::CountCrashed { node, .. }
             | Self::Down { node, .. } => node.0.to_string(),
             Self::NoFence(host)
             | Self::NoSpare(host)
@@ -319,6 +330,11 @@ impl fmt::Display for Alert {
                 f,
                 "since the {goal}, the failure of one zone can stop the cluster; swap a member of the largest zone for \
                  a host of the zone that has lost one, or have your service release the token {token}"
+            ),
+            Self::CountCrashed { node, token } => write!(
+                f,
+                "{node} went down while its rows were counted, so no change begins while it is up; follow \"After a \
+                 power cut\" in docs/operations.md, and then have your service release the token {token}"
             ),
             Self::FenceFailed(host) => write!(
                 f,

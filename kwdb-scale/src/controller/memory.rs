@@ -1,5 +1,6 @@
 //! What one controller has seen for itself. It is lost in a restart, which delays a repair, a removal or an
-//! alert. A fence that no journal shows is forgotten too, so the next one may come sooner.
+//! alert. A fence that no journal shows is forgotten too, so the next one may come sooner. So is
+//! a member that a count has crashed, which can then crash once more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -5,6 +5,8 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::End;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_core::warning::WarningKind;
 
 use super::appraisal::Appraisal;
 use super::limits::later;
@@ -130,7 +132,11 @@ impl Controller {
                 self.start_repair(appraisal, *node, host, spares, rows).boxed()
             }
         };
-        let result = match starting.await {
+        let started = starting.await;
+        for crash in rows.get().iter().flat_map(|comparison| &comparison.crashes) {
+            self.report_crash(crash.node);
+        }
+        let result = match started {
             Ok(operation) => Box::pin(self.follow(&operation, decision)).await,
             Err(error) => Err(error),
         };
@@ -146,6 +152,12 @@ impl Controller {
         result
     }
 
+    /// Raises the alert now, because the crash may have taken the quorum that the next round needs.
+    fn report_crash(&mut self, node: NodeId) {
+        let token = format!("count-crashed-{}-{}", node.0, self.cluster.ports().clock.now().as_second());
+        self.reporter.raise(&mut self.memory.raised, Alert::CountCrashed { node, token });
+    }
+
     /// Reports the events of an operation, and keeps watching the cluster. Fails if the operation is refused
     /// or yields.
     async fn follow(&mut self, operation: &Operation, action: &Decision) -> Result<(), Error> {
@@ -155,7 +167,13 @@ impl Controller {
 
         loop {
             match tokio::time::timeout(interval, events.next()).await {
-                Ok(Some(event)) => self.reporter.report(Report::Event(Box::new(event))),
+                Ok(Some(event)) => {
+                    let crash = event.warning().filter(|warning| warning.kind == WarningKind::CountCrashed);
+                    if let Some(node) = crash.and_then(|warning| warning.node) {
+                        self.report_crash(node);
+                    }
+                    self.reporter.report(Report::Event(Box::new(event)));
+                }
                 Ok(None) => break,
                 // No event has come within the interval.
                 Err(_) => {}

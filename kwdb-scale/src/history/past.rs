@@ -80,6 +80,8 @@ pub struct Past {
     pub(crate) withdrawn_at: Option<Timestamp>,
     /// The number of runs in which the current step has failed.
     pub(crate) failures: usize,
+    /// Its last run has stopped for short replicas.
+    pub(crate) is_stopped_for_rows: bool,
 }
 
 /// A resumption of an operation.
@@ -136,6 +138,7 @@ impl Past {
             hold_token: hold_token(id, &ledger, &records),
             withdrawn_at: records.iter().find(|entry| is_withdrawal(&entry.record)).map(|entry| entry.at),
             failures: count_failures(&records),
+            is_stopped_for_rows: records.last_chunk().is_some_and(is_stop_for_rows),
             records: records.len(),
             ledger,
             began: first.at,
@@ -304,15 +307,25 @@ fn is_halt(record: &Record) -> bool {
     }
 }
 
-/// Returns the number of runs that have failed since the current step began.
+/// Returns `true` if a run has stopped right after it found short replicas. The journal has no reason for that,
+/// because older releases could not read it.
+fn is_stop_for_rows([previous, last]: &[JournalRecord; 2]) -> bool {
+    let Record::Ended { end: End::Stopped(stopped) } = &last.record else { return false };
+    matches!(stopped.reason, StopReason::GateClosed | StopReason::Suspended)
+        && previous.record.reports_short_replica()
+}
+
+/// Returns the number of runs that have failed since the current step began. Short replicas are no failure of
+/// the step.
 fn count_failures(records: &[JournalRecord]) -> usize {
     let mut failures = 0;
-    for entry in records {
+    for pair in records.windows(2).filter_map(<[_]>::first_chunk::<2>) {
+        let [_, entry] = pair;
         match &entry.record {
             Record::Admitted | Record::StepDone { .. } => failures = 0,
             Record::Ended { end: End::Stopped(stopped) } => {
                 let reasons = [StopReason::ActFailed, StopReason::Deadline, StopReason::GateClosed];
-                if reasons.contains(&stopped.reason) {
+                if reasons.contains(&stopped.reason) && !is_stop_for_rows(pair) {
                     failures += 1;
                 }
             }

@@ -5,8 +5,9 @@
 //! action among them is taken, and each call for a person becomes an alert.
 //!
 //! `difference.rs` compares the list with the nodes, `spares.rs` chooses hosts, `fence.rs` judges the plan
-//! before a fence, and `withdrawal.rs` gives a bad host up. `silence.rs` and `zones.rs` only raise alerts.
+//! before a fence, and `withdrawal.rs` gives a bad host up. `crashes.rs` withholds actions that would count a damaged node. `silence.rs` and `zones.rs` only raise alerts.
 
+mod crashes;
 mod difference;
 mod fence;
 mod journals;
@@ -78,8 +79,9 @@ struct Needs {
 /// Chooses the most urgent decision that is possible now, and collects the alerts.
 pub(super) fn decide(situation: &Situation<'_>) -> Conclusion {
     let needs = situation.find_needs();
-    let possible =
-        Vec::from_iter(needs.decisions.iter().map(|needed| situation.delay_if_failed(needed.clone())));
+    let harmless =
+        needs.decisions.iter().map(|needed| situation.unless_it_counts_a_crashed_node(needed.clone()));
+    let possible = Vec::from_iter(harmless.map(|decision| situation.delay_if_failed(decision)));
 
     Conclusion {
         is_repair_due: possible.iter().any(Decision::is_repair),
@@ -168,6 +170,7 @@ impl Situation<'_> {
         alerts.extend(self.late_joins());
         alerts.extend(self.zone_majority());
         alerts.extend(self.stuck_operation());
+        alerts.extend(self.crashes().cloned());
 
         let failing = self.still_failing(needs);
         alerts.extend(failing.iter().filter_map(|action| self.memory.failure_of(Some(action))?.alert()));

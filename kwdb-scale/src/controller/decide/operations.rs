@@ -94,7 +94,7 @@ impl Situation<'_> {
         let resume = Decision::Resume(past.id().to_owned());
         match past.why() {
             Some(Why::Running) => Decision::Wait(Wait::Running),
-            Some(Why::Stopped(_)) => {
+            Some(why) if matches!(why, Why::Stopped(_)) || past.is_stopped_for_rows => {
                 let due = later(past.last_record(), self.limits.retry_delay(count_vain_attempts(past)));
                 if self.now < due { await_retry(due, self.stuck_operation()) } else { resume }
             }
@@ -150,20 +150,23 @@ impl Situation<'_> {
     pub(super) fn stuck_operation(&self) -> Option<Alert> {
         let past = self.history.unfinished().into_iter().next()?;
         let has_lasted = self.now >= later(past.last_progress(), self.limits.alert_after);
-        if count_vain_attempts(past) == 0 || !has_lasted {
-            return None;
-        }
+        let is_stuck = count_vain_attempts(past) > 0 && has_lasted;
+        let alert = || Alert::Stuck {
+            operation: past.id().to_owned(),
+            message: past.to_string(),
+            cures: self.history.outlook(past, Some(self.observation)).cures,
+        };
 
         match past.why()? {
-            Why::Stopped(_) if self.why_left_to_a_person(past).is_none() && !self.has_way_out(past) => {
-                Some(Alert::Stuck {
-                    operation: past.id().to_owned(),
-                    message: past.to_string(),
-                    cures: self.history.outlook(past, Some(self.observation)).cures,
-                })
+            // Only a person can rewrite the rows, so the alert does not wait.
+            Why::Stopped(_) | Why::Suspended if past.is_stopped_for_rows => {
+                self.why_left_to_a_person(past).is_none().then(alert)
+            }
+            Why::Stopped(_) if is_stuck => {
+                (self.why_left_to_a_person(past).is_none() && !self.has_way_out(past)).then(alert)
             }
             // Another attempt does not clear the alert, unless it makes progress.
-            Why::Running | Why::Interrupted => {
+            Why::Running | Why::Interrupted if count_vain_attempts(past) > 0 => {
                 let is_its_alert = |alert: &&Alert| matches!(alert, Alert::Stuck { operation, .. } if operation == past.id());
                 self.memory.raised.iter().find(is_its_alert).cloned()
             }
