@@ -122,6 +122,8 @@ pub enum Query {
         /// The nodes of its replicas.
         nodes: Vec<NodeId>,
     },
+    /// The ids of the time-series tables whose rows expire, from `kwdb_internal.kwdb_retention`.
+    Retentions,
 }
 
 impl Query {
@@ -140,6 +142,7 @@ impl Query {
                 | Self::Touch { .. }
                 | Self::Connections
                 | Self::RowCounts { .. }
+                | Self::Retentions
         )
     }
 }
@@ -187,6 +190,8 @@ pub enum Rows {
     Connections(Vec<ConnectionsRow>),
     /// Answer to [`Query::RowCounts`].
     RowCounts(Vec<RowCountRow>),
+    /// Answer to [`Query::Retentions`].
+    Retentions(Vec<u64>),
 }
 
 impl Rows {

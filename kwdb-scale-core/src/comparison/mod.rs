@@ -78,6 +78,8 @@ pub struct ShortReplica {
     /// `true` if the range's leader has confirmed that the replica is not merely behind. That needs the admin
     /// RPC.
     pub is_caught_up: bool,
+    /// `true` if the table is known to have a retention. The larger replica may then have expired rows.
+    pub has_retention: bool,
 }
 
 impl Comparison {
@@ -193,6 +195,7 @@ pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> V
                 rows,
                 expected,
                 is_caught_up: false,
+                has_retention: false,
             });
         }
     }

@@ -119,6 +119,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Abandoned => "abandoned copies",
         Query::Statements => "statements",
         Query::Connections => "connections",
+        Query::Retentions => "retentions",
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
         Query::RowCounts { .. } => "rows of replicas",
@@ -198,6 +199,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Statements => &["server_time", "present", "node_id", "runs_export", "runs_vacuum"],
         Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
         Query::RowCounts { .. } => &["server_time", "present", "node_id", "row_count"],
+        Query::Retentions => &["server_time", "present", "table_id"],
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
@@ -274,6 +276,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Abandoned => (SELECT_ABANDONED.to_owned(), "r.range_id"),
         Query::Statements => (SELECT_STATEMENTS.to_owned(), "r.node_id"),
         Query::Connections => (SELECT_CONNECTIONS.to_owned(), "r.node_id"),
+        Query::Retentions => (SELECT_RETENTIONS.to_owned(), "r.table_id"),
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
         Query::Blocks(database) => (select_blocks(database), "r.node_id"),
         Query::RowCounts { range, nodes } => (select_row_counts(*range, nodes), "r.node_id"),
@@ -292,6 +295,9 @@ const SELECT_CLUSTER: &str = "\
     SELECT true AS present, kwdb_internal.cluster_id() AS cluster_id, max(node_id) AS gateway_node, \
     max(CASE WHEN field = 'Version' THEN value END) AS build, kwdb_internal.is_admin() AS is_admin \
     FROM kwdb_internal.node_build_info";
+
+const SELECT_RETENTIONS: &str =
+    "SELECT true AS present, table_id FROM kwdb_internal.kwdb_retention WHERE lifetime > 0";
 
 const SELECT_LIVENESS: &str = "\
     SELECT true AS present, node_id, epoch, expiration, draining, decommissioning, upgrading, \
@@ -497,6 +503,7 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Abandoned,
         Query::Statements,
         Query::Connections,
+        Query::Retentions,
     ];
     candidates.extend(guess_queries_with_arguments(text));
 
@@ -600,6 +607,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Sizes => Rows::Sizes(table.parse_rows(row::parse_size)?),
         Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),
         Query::RowCounts { .. } => Rows::RowCounts(table.parse_rows(row::parse_row_count)?),
+        Query::Retentions => Rows::Retentions(table.parse_rows(|cells| cells.required_number("table_id"))?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
         Query::Connections => Rows::Connections(table.parse_rows(row::parse_connections)?),
         Query::Statements => Rows::Statements(table.parse_rows(row::parse_statements)?),
@@ -674,6 +682,9 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
         (Query::RowCounts { .. }, Rows::RowCounts(rows)) => rows.iter().map(row::row_count_cells).collect(),
+        (Query::Retentions, Rows::Retentions(ids)) => {
+            ids.iter().map(|id| vec![Some(id.to_string())]).collect()
+        }
         (Query::Abandoned, Rows::Abandoned(rows)) => rows
             .iter()
             .map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::format_timestamp)])

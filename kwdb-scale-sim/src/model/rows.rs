@@ -52,6 +52,8 @@ impl Cluster {
             }
             Query::Sizes => self.size_rows(),
             Query::Abandoned => self.abandoned_rows(),
+            // No simulated row expires.
+            Query::Retentions => Rows::Retentions(Vec::new()),
             Query::Zones => Rows::Zones(self.zone_rows()),
             Query::Jobs => self.unfinished_job_rows(),
             Query::Connections => self.connection_rows(),

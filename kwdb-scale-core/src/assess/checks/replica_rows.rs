@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{Problem, balances_series, truncated_list};
 use crate::assess::{Change, Context, Remedy};
 use crate::comparison::{
-    Comparison, NoRewrite, ShortReplica, describe_loss, describe_suspicion, may_cache_ranges,
+    Comparison, NoRewrite, ShortReplica, describe_loss, describe_suspicion, may_cache_ranges, name_tables,
     rule_that_keeps_duplicates, series_ranges,
 };
 use crate::fact::Fact;
@@ -159,6 +159,16 @@ fn doubts(rows: &Comparison) -> Vec<String> {
             "not all ranges were compared, so other nodes may be short too: status --rows compares all"
                 .to_owned(),
         );
+    }
+    let mut expiring = rows.short.iter().filter(|replica| replica.has_retention).peekable();
+    if expiring.peek().is_some() {
+        // `AlterLifetime` records milliseconds, whatever the table's unit (ts_engine.cpp).
+        lines.push(format!(
+            "the retention of {} may be the cause: if ALTER TABLE has set it on timestamps in micro- or \
+             nanoseconds, only nodes that joined later hide expired rows; then repeat that ALTER TABLE, and compare \
+             again",
+            name_tables(expiring)
+        ));
     }
     if rows.short.iter().any(|replica| !replica.is_caught_up) {
         lines.push(

@@ -28,6 +28,7 @@ use crate::util::time::later;
 
 /// The deadline of one read, even in a comparison of all ranges.
 const READ_DEADLINE: SignedDuration = SignedDuration::from_secs(60);
+const RETENTIONS_DEADLINE: SignedDuration = SignedDuration::from_secs(2);
 
 /// The arguments of a comparison.
 #[doc(hidden)]
@@ -92,7 +93,13 @@ impl<'a> Compare<'a> {
         let mut counter = Counter::new(self.ports, obs, self.effort, began);
         counter.count_all(self.on_progress).await;
         counter.settle_suspicions(self.control).await;
-        counter.into_comparison()
+        let expiring = counter.read_expiring_ranges().await;
+
+        let mut comparison = counter.into_comparison();
+        for replica in &mut comparison.short {
+            replica.has_retention = expiring.contains(&replica.range);
+        }
+        comparison
     }
 }
 
@@ -266,6 +273,22 @@ impl<'a> Counter<'a> {
             self.needed_for_quorum = needed_for_quorum(&obs);
             self.obs = obs;
         }
+    }
+
+    /// Returns the ranges of tables with a retention, if that may explain a difference.
+    async fn read_expiring_ranges(&self) -> BTreeSet<RangeId> {
+        if self.is_halted || !self.standings.values().any(|standing| matches!(standing, Standing::Differs(_)))
+        {
+            return BTreeSet::new();
+        }
+
+        let until = later(self.now(), RETENTIONS_DEADLINE);
+        let fetch = self.ports.facts.fetch(&self.obs.gateway, &Query::Retentions);
+        let answer = until_deadline(self.ports, until, fetch).await.and_then(Result::ok);
+        let Some(Rows::Retentions(tables)) = answer.map(|answer| answer.rows) else { return BTreeSet::new() };
+
+        let expires = |range: &&RangeRow| range.table_id.is_some_and(|table| tables.contains(&table));
+        series_ranges(&self.obs).filter(expires).map(|range| range.range_id).collect()
     }
 
     /// Awaits a read. Returns `None` if the time runs out first, or after [`READ_DEADLINE`].
