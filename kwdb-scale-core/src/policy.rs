@@ -67,7 +67,8 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
     match name {
         TS_REBALANCE | TS_DEAD_REBALANCE => value == "true",
         DEDUP_RULE => value == "override",
-        READ_ONLY => value == "false",
+        READ_ONLY | RANGE_CACHE => value == "false",
+        FOLLOWER_READS => value.parse() == Ok(0.0),
         TIME_UNTIL_DEAD => equals_seconds(value, 30 * 60),
         SYNC_PERIOD => equals_seconds(value, release.sync_period_secs),
         TIME_BUDGET => equals_seconds(value, release.time_budget_secs),

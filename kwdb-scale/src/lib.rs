@@ -29,8 +29,8 @@
 //!
 //! # Change a cluster
 //!
-//! A [`Cluster`] checks a [`Change`], and turns it into a [`Plan`]. Planning changes nothing, and a refusal
-//! names its cure. Starting the plan gives an [`Operation`], which runs as a task. This removes a node:
+//! A [`Cluster`] checks a [`Change`], and turns it into a [`Plan`]. Planning only reads, and a refusal names
+//! its cure. Starting the plan gives an [`Operation`], which runs as a task. This removes a node:
 //!
 //! ```
 //! use kwdb_scale::sim::World;

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::comparison::{CHECK, Comparison, Effort, Rewrite, is_reported_by};
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::observation::Observation;
@@ -70,13 +70,13 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<RowStatus, Error>> {
         Box::pin(async move {
             let observation = self.observe().await?;
-            let comparison = self.compare_rows_with(&observation, Effort::Full, on_progress).await;
+            let comparison = self.compare_rows_with(&observation, Effort::Full, None, on_progress).await;
 
             // The findings come from checks of the configuration, so run those and pick them out.
             let mut details = Details::default();
             details.rows = Some(comparison.clone());
             let mut warnings = check_configuration(&observation, &details, &self.empty_request());
-            warnings.retain(is_reported_by);
+            warnings.retain(|finding| CHECKS.contains(&finding.check.as_str()));
             let finding = warnings.extract_if(.., |finding| finding.check == CHECK).next();
 
             let rewrite = Rewrite::of(&observation, &comparison);
@@ -88,6 +88,7 @@ impl Cluster {
         &self,
         observation: &Observation,
         effort: Effort,
+        earlier: Option<&Comparison>,
         on_progress: OnProgress<'_>,
     ) -> Comparison {
         // `control` asks the leaders of ranges. It is a future, so that it is set up only if a replica seems
@@ -99,6 +100,6 @@ impl Cluster {
                 Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &inventory)));
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()).control
         });
-        Compare { ports: &self.ports(), control, effort, on_progress }.run(observation).await
+        Compare { ports: &self.ports(), control, effort, earlier, on_progress }.run(observation).await
     }
 }

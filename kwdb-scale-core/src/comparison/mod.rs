@@ -13,7 +13,6 @@
 mod crash;
 mod effort;
 mod rewrite;
-mod suspicion;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -24,8 +23,6 @@ pub use self::crash::Crash;
 pub use self::effort::Effort;
 pub use self::rewrite::Rewrite;
 pub(crate) use self::rewrite::{NoRewrite, may_cache_ranges, rule_that_keeps_duplicates};
-pub(crate) use self::suspicion::Suspicion;
-use crate::assess::Finding;
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;
@@ -37,6 +34,9 @@ pub const CHECK: &str = "replica-rows";
 pub const UNSETTLED_CHECK: &str = "replica-rows-unsettled";
 /// The name of the check that reports [crashes](Comparison::crashes).
 pub const CRASH_CHECK: &str = "count-crashed";
+/// The checks that rest on a comparison, so that only another one can change their findings.
+#[doc(hidden)]
+pub const CHECKS: [&str; 3] = [CHECK, UNSETTLED_CHECK, CRASH_CHECK];
 
 /// Maximum number of tables that one sentence names.
 const MOST_TABLES: usize = 5;
@@ -83,9 +83,10 @@ pub struct ShortReplica {
 }
 
 impl Comparison {
-    /// Creates the result of a comparison that could not begin.
-    pub(crate) fn not_begun(why: impl Into<String>) -> Self {
-        Self { not_compared: vec![why.into()], ..Self::default() }
+    /// Creates the result of a comparison that could not begin, and so refutes nothing of an `earlier` one.
+    pub(crate) fn not_begun(why: impl Into<String>, earlier: Option<&Self>) -> Self {
+        let suspected = earlier.into_iter().flat_map(Self::differing).cloned().collect();
+        Self { not_compared: vec![why.into()], suspected, ..Self::default() }
     }
 
     /// Returns `true` if every replica of every time-series range was compared, and none is short.
@@ -130,12 +131,6 @@ impl fmt::Display for ShortReplica {
         let Self { range, table, node, rows, expected, .. } = self;
         write!(f, "{range} ({table}): {node} has {rows} of {expected} rows")
     }
-}
-
-/// Returns `true` for a finding that rests on a comparison, so that only another one can change it.
-#[doc(hidden)]
-pub fn is_reported_by(finding: &Finding) -> bool {
-    [CHECK, UNSETTLED_CHECK, CRASH_CHECK].contains(&finding.check.as_str())
 }
 
 /// Names the nodes and the tables of short replicas, and the sum of the missing rows.

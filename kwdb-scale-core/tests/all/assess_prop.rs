@@ -261,6 +261,8 @@ const NOT_COVERED: &[&str] = &[
     "hooks",
     "custom-check",
     "replica-rows",
+    "replica-rows-unsettled",
+    "count-crashed",
     "take-over",
     "targets-known",
     "hosts-known",

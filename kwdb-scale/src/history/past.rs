@@ -168,8 +168,8 @@ impl Past {
         &self.ledger
     }
 
-    /// Returns the warnings that its journal preserves: failed hooks, units that are not enabled, and streams
-    /// that may lack rows.
+    /// Returns the warnings that its journal preserves: failed hooks, units that are not enabled, streams
+    /// that may lack rows, and short replicas.
     pub fn warnings(&self) -> Vec<Warning> {
         self.ledger.warnings()
     }

@@ -53,7 +53,10 @@ impl Caller for CheckInputs {
 
     async fn compare_rows(&self, observation: &Observation, effort: Effort) -> Option<Comparison> {
         if self.rows.needs_count() {
-            self.rows.set(Some(self.cluster.compare_rows_with(observation, effort, &mut |_, _| {}).await));
+            let earlier = self.rows.get();
+            let rows =
+                self.cluster.compare_rows_with(observation, effort, earlier.as_ref(), &mut |_, _| {}).await;
+            self.rows.set(Some(rows));
         }
         self.rows.get()
     }

@@ -7,8 +7,14 @@ use kwdb_scale_core::comparison::Comparison;
 /// The first attempt that needs the comparison makes it.
 #[derive(Clone, Default)]
 pub(crate) struct SharedRows {
-    comparison: Arc<Mutex<Option<Comparison>>>,
+    latest: Arc<Mutex<Latest>>,
     forbids_counting: bool,
+}
+
+#[derive(Default)]
+struct Latest {
+    comparison: Option<Comparison>,
+    is_current: bool,
 }
 
 impl SharedRows {
@@ -17,18 +23,23 @@ impl SharedRows {
     }
 
     pub(crate) fn needs_count(&self) -> bool {
-        !self.forbids_counting && self.slot().is_none()
+        !self.forbids_counting && !self.latest().is_current
     }
 
     pub(crate) fn get(&self) -> Option<Comparison> {
-        self.slot().clone()
+        self.latest().comparison.clone()
     }
 
     pub(crate) fn set(&self, comparison: Option<Comparison>) {
-        *self.slot() = comparison;
+        *self.latest() = Latest { is_current: comparison.is_some(), comparison };
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Comparison>> {
-        self.comparison.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Makes the next attempt count again.
+    pub(crate) fn expire(&self) {
+        self.latest().is_current = false;
+    }
+
+    fn latest(&self) -> MutexGuard<'_, Latest> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

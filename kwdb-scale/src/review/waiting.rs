@@ -53,7 +53,7 @@ impl Cluster {
                 refusals = self.recheck_by_sql(&refusals, request).await;
             }
             // Only another count settles a suspicion, and a node may have lost rows meanwhile.
-            rows.set(None);
+            rows.expire();
         }
     }
 

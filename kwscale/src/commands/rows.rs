@@ -16,7 +16,7 @@ pub(super) async fn compare(ui: &Ui, cluster: &Cluster) -> Result<RowStatus, Fai
     let on_progress = |counted: usize, all: usize| {
         if counted == all {
             ui.say(format_args!(
-                "counting rows: {all} of {all} ranges; a difference takes 10 s or more to confirm"
+                "counting rows: {all} of {all} ranges; a difference takes up to two minutes to settle"
             ));
         } else if said_at.elapsed() >= PROGRESS_INTERVAL {
             ui.say(format_args!("counting rows: {counted} of {all} ranges"));

@@ -702,7 +702,7 @@ static CATALOGUE: &[Check] = &[
         name: "follower-reads",
         what: "in `status`: the setting with which rows are rewritten is not left on",
         source: "kv.kvserver.qps_ts_follower_read_threshold (distsql_physical_planner.go)",
-        severities: Severities { scale_out: NO, scale_in: NO, replace: NO, nothing: WARN },
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: WARN },
         repair: Same,
         inputs: &[Cluster],
         when: &[Status],

@@ -14,7 +14,7 @@ use crate::comparison::{
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::observation::Observation;
-use crate::policy::{DEDUP_RULE, FOLLOWER_READS, MIN_MEMBERS, RANGE_CACHE, TS_REBALANCE};
+use crate::policy::{DEDUP_RULE, FOLLOWER_READS, MIN_MEMBERS, RANGE_CACHE, TS_REBALANCE, is_default};
 use crate::request::{Goal, ShortReplicas};
 use crate::topology::{NodeClass, NodeId, StartMode, format_node_ids};
 
@@ -107,7 +107,7 @@ pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
 /// Warns while the setting of a rewrite is left on.
 pub(super) fn warn_of_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(Some(threshold)) = cx.obs.setting(FOLLOWER_READS) else { return Vec::new() };
-    if threshold.parse() == Ok(0.0) {
+    if is_default(FOLLOWER_READS, threshold, None) {
         return Vec::new();
     }
 

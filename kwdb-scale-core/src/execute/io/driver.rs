@@ -20,7 +20,7 @@ use super::inputs::{Caller, check_in_poll};
 use super::perform::{perform_act, perform_poll};
 use super::recorder::Recorder;
 use super::watch::{recommission_through_any, unless_emergency};
-use crate::comparison::Effort;
+use crate::comparison::{Comparison, Effort};
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
 use crate::execute::machine::{Extension, Input, Machine, Output};
 use crate::execute::moves::requests::Running;
@@ -165,7 +165,9 @@ impl Driver {
                 select(pin!(self.canceller.wait_for_request()), poll_fn(|cx| self.hook.poll(cx))).await;
             }
 
-            Output::Compare { gateway, effort, pause_at } => self.compare(&gateway, effort, pause_at).await,
+            Output::Compare { gateway, effort, earlier, pause_at } => {
+                self.compare(&gateway, effort, earlier.as_deref(), pause_at).await;
+            }
             Output::Listen => self.report_hook_end_and_requests(),
             Output::MakeWay => self.undo_others().await,
             Output::Yield => self.report(Input::Event(Event::Woke)),
@@ -276,9 +278,15 @@ impl Driver {
 
     /// Compares the rows of time-series replicas, and passes the result to the state machine. If `pause_at`
     /// or a request such as Ctrl-C comes first, abandons the comparison and only wakes the state machine.
-    async fn compare(&mut self, gateway: &Address, effort: Effort, pause_at: Option<Timestamp>) {
+    async fn compare(
+        &mut self,
+        gateway: &Address,
+        effort: Effort,
+        earlier: Option<&Comparison>,
+        pause_at: Option<Timestamp>,
+    ) {
         let comparing = async {
-            let comparing = compare_through_gateway(&self.ports, gateway, effort);
+            let comparing = compare_through_gateway(&self.ports, gateway, effort, earlier);
             match pause_at {
                 Some(pause_at) => until_deadline(&self.ports, pause_at, comparing).await,
                 None => Some(comparing.await),

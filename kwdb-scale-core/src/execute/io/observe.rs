@@ -732,7 +732,9 @@ mod tests {
             message,
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
              most of its members see each other, and not for up to a minute after a death or a split: retry, then check \
-             the network between the members, their processes and their disks; if the members run, this machine may be cut off from them"
+             the network between the members, their processes and their disks; if the members run, this machine may be cut off from them; \
+             if a node exits at each start after a power cut, read logs/TsEngine.log in its store, and \"After a power cut\" in \
+             docs/operations.md"
         );
     }
 

@@ -42,7 +42,10 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
             }
             Output::Yield => machine.handle(at, Input::Event(Event::Woke)),
             Output::Compare { .. } => {
-                machine.handle(at, Input::Compared(Comparison::not_begun("execute::step cannot count rows")));
+                machine.handle(
+                    at,
+                    Input::Compared(Comparison::not_begun("execute::step cannot count rows", None)),
+                );
             }
             Output::StartHook(..) => {
                 let error = "execute::step cannot run hooks; use execute::Operation, or plan without hooks";

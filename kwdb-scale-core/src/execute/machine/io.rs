@@ -61,6 +61,7 @@ pub(in crate::execute) enum Output {
     Compare {
         gateway: Address,
         effort: Effort,
+        earlier: Option<Box<Comparison>>,
         pause_at: Option<Timestamp>,
     },
     /// Let other work run if the budget is used up. Then report [`Event::Woke`].

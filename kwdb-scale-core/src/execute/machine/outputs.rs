@@ -212,6 +212,7 @@ impl Machine {
         Some(Output::Compare {
             gateway: state.gateways(at).first()?.sql_address.clone(),
             effort: if is_urgent { Effort::Urgent } else { Effort::Usual },
+            earlier: state.comparisons.latest().cloned().map(Box::new),
             pause_at: state.ending.pause_time(),
         })
     }

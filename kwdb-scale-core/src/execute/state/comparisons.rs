@@ -93,6 +93,10 @@ impl Comparisons {
         self.last = self.wanted.take().map(|occasion| (occasion, comparison));
     }
 
+    pub(in crate::execute) fn latest(&self) -> Option<&Comparison> {
+        self.last.as_ref().map(|(_, comparison)| comparison)
+    }
+
     pub(in crate::execute) fn result(&self, occasion: Occasion) -> Option<&Comparison> {
         let (last, comparison) = self.last.as_ref()?;
         (*last == occasion).then_some(comparison)

@@ -5,6 +5,7 @@
 
 mod aftermath;
 mod settle;
+mod suspicion;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -15,9 +16,10 @@ use futures_util::future::{BoxFuture, Either, select};
 use jiff::{SignedDuration, Timestamp};
 
 use self::aftermath::Aftermath;
+use self::suspicion::Suspicion;
 use super::observe::fetch_reply;
 use crate::comparison::{
-    Comparison, Counts, Crash, Effort, Suspicion, find_short, live_voters, needed_for_quorum, sample_first,
+    Comparison, Counts, Crash, Effort, find_short, live_voters, needed_for_quorum, sample_first,
     series_ranges,
 };
 use crate::observation::Observation;
@@ -37,6 +39,8 @@ pub struct Compare<'a> {
     /// Yields the port that can ask the leaders of ranges. It is awaited only if a replica seems short.
     pub control: BoxFuture<'a, Arc<dyn DecommissionControl>>,
     pub effort: Effort,
+    /// The previous comparison for the same change. Its differences stand until a count refutes them.
+    pub earlier: Option<&'a Comparison>,
     /// Gets the number of ranges that were counted, and the number of all.
     pub on_progress: &'a mut (dyn FnMut(usize, usize) + Send),
 }
@@ -87,10 +91,13 @@ impl<'a> Compare<'a> {
 
     async fn run_since(self, obs: &Observation, began: Timestamp) -> Comparison {
         if let Some(why) = obs.ranges.why_unknown() {
-            return Comparison::not_begun(format!("the ranges are unknown: {why}"));
+            return Comparison::not_begun(format!("the ranges are unknown: {why}"), self.earlier);
         }
 
         let mut counter = Counter::new(self.ports, obs, self.effort, began);
+        if let Some(earlier) = self.earlier {
+            counter.keep_differences_of(earlier);
+        }
         counter.count_all(self.on_progress).await;
         counter.settle_suspicions(self.control).await;
         let expiring = counter.read_expiring_ranges().await;
@@ -105,15 +112,23 @@ impl<'a> Compare<'a> {
 
 /// Lists the time-series ranges through a gateway, and compares the rows of their replicas. The listing takes
 /// its time from that for the counts.
-pub(super) async fn compare_through_gateway(ports: &Ports, gateway: &Address, effort: Effort) -> Comparison {
+pub(super) async fn compare_through_gateway(
+    ports: &Ports,
+    gateway: &Address,
+    effort: Effort,
+    earlier: Option<&Comparison>,
+) -> Comparison {
     let began = ports.clock.now();
     let until = later(began, effort.time_to_count().unwrap_or(READ_DEADLINE));
     let Some(obs) = until_deadline(ports, until, observe_replicas(ports, gateway)).await else {
-        return Comparison::not_begun("the ranges could not be listed in time, so run status --rows");
+        return Comparison::not_begun(
+            "the ranges could not be listed in time, so run status --rows",
+            earlier,
+        );
     };
 
     let control = async { ports.control.clone() }.boxed();
-    Compare { ports, control, effort, on_progress: &mut |_, _| {} }.run_since(&obs, began).await
+    Compare { ports, control, effort, earlier, on_progress: &mut |_, _| {} }.run_since(&obs, began).await
 }
 
 impl<'a> Counter<'a> {
@@ -135,6 +150,24 @@ impl<'a> Counter<'a> {
         }
     }
 
+    /// Suspects the replicas that have differed before, unless they have moved since.
+    fn keep_differences_of(&mut self, earlier: &Comparison) {
+        for range in series_ranges(&self.obs) {
+            let holds = |node| self.obs.nodes.get(node).is_some_and(|node| node.holds(range));
+            let replicas =
+                earlier.differing().filter(|replica| replica.range == range.range_id && holds(&replica.node));
+            let replicas = Vec::from_iter(replicas.cloned());
+            if replicas.is_empty() {
+                continue;
+            }
+
+            let mut nodes = live_voters(&self.obs, range);
+            nodes.extend(replicas.iter().map(|replica| replica.node));
+            let suspicion = Suspicion::new(replicas, nodes, self.ports.clock.now());
+            self.standings.insert(range.range_id, Standing::Differs(suspicion));
+        }
+    }
+
     fn now(&self) -> Timestamp {
         self.ports.clock.now()
     }
@@ -146,7 +179,8 @@ impl<'a> Counter<'a> {
     /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
     /// node may have crashed (`is_halted`), all remaining ranges are skipped for that reason.
     async fn count_all(&mut self, on_progress: &mut (dyn FnMut(usize, usize) + Send)) {
-        let order = sample_first(&self.obs);
+        let mut order = sample_first(&self.obs);
+        order.retain(|range| !matches!(self.standings.get(range), Some(Standing::Differs(_))));
         for (index, range) in order.iter().enumerate() {
             let mut result = self.judge(*range).await;
 

@@ -7,8 +7,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all};
 use jiff::{SignedDuration, Timestamp};
 
+use super::suspicion::Suspicion;
 use super::{Counter, Skip, Standing, until_deadline};
-use crate::comparison::{Counts, Suspicion, find_short, take_turns};
+use crate::comparison::{Counts, find_short, take_turns};
 use crate::fact::Fact;
 use crate::ports::{DecommissionControl, RaftProgress};
 use crate::rows::{Query, RangeRow, Rows};
@@ -21,7 +22,7 @@ use crate::util::time::later;
 const LONGEST_PASS: SignedDuration = SignedDuration::from_secs(2);
 /// The time that the leaders get for their reports.
 const LEADERS_DEADLINE: SignedDuration = SignedDuration::from_secs(1);
-/// The two counts of a round lie this much further apart than clocks may differ. Rows expire by whole seconds.
+/// The two counts of a round lie at least this much further apart than clocks may differ.
 const MARGIN: SignedDuration = SignedDuration::from_secs(1);
 
 type Control<'a> = Shared<BoxFuture<'a, Arc<dyn DecommissionControl>>>;
@@ -35,14 +36,14 @@ impl Counter<'_> {
         let until = later(self.now(), self.effort.time_to_settle());
         self.until = Some(until);
         // A node counts as of its own clock, so one that is behind always lacks the newest rows.
-        let pause = self.read_max_offset().await.saturating_add(MARGIN);
+        let least_gap = self.read_max_offset().await.saturating_add(MARGIN);
         let control = control.shared();
 
         while let Some(begin) = self.next_round()
-            && later(begin, pause) < until
+            && later(begin, least_gap) < until
         {
             self.ports.clock.sleep_until(begin).await;
-            self.run_round(pause, control.clone()).await;
+            self.run_round(least_gap, control.clone()).await;
         }
     }
 
@@ -75,17 +76,17 @@ impl Counter<'_> {
         offsets.max().unwrap_or(SharedFlags::default().max_offset)
     }
 
-    /// Counts the ranges that are due, waits once for `pause`, and counts them again.
-    async fn run_round(&mut self, pause: SignedDuration, control: Control<'_>) {
+    /// Counts the ranges that are due, waits, and counts them again.
+    async fn run_round(&mut self, least_gap: SignedDuration, control: Control<'_>) {
         let began = self.now();
         let due = self.due_ranges();
         let reports = self.ask_leaders(&due, control).await;
         self.observe_again().await;
 
-        let pass_ends = later(self.now(), LONGEST_PASS);
+        let pass_began = self.now();
         let mut first_counts = Vec::new();
         for id in due {
-            if self.now() >= pass_ends {
+            if self.now() >= later(pass_began, LONGEST_PASS) {
                 break;
             }
             if let Some((report, Standing::Differs(suspicion))) =
@@ -93,14 +94,17 @@ impl Counter<'_> {
             {
                 suspicion.note_report(report, &self.obs);
             }
-            first_counts.extend(self.count_suspects(id).await);
-        }
-        if first_counts.is_empty() || self.is_halted {
-            return;
+            if let Some((range, counts)) = self.count_suspects(id).await {
+                first_counts.push((range, counts, self.now()));
+            }
         }
 
-        self.ports.clock.sleep_until(later(self.now(), pause)).await;
-        for (range, first) in first_counts {
+        let gap = to_half_second(least_gap.max(self.now().duration_since(pass_began).min(LONGEST_PASS)));
+        for (range, first, counted_at) in first_counts {
+            if self.is_halted {
+                return;
+            }
+            self.ports.clock.sleep_until(later(counted_at, gap)).await;
             self.finish_round(&range, &first, began).await;
         }
     }
@@ -178,4 +182,12 @@ impl Counter<'_> {
         reports.sort_by_key(|report| report.term);
         reports.into_iter().map(|report| (report.range, report)).collect()
     }
+}
+
+/// Rounds a gap up to some seconds and a half. Rows expire at each full second, so a table that loses as many
+/// as it gains would show the same counts again after a whole number of seconds.
+fn to_half_second(gap: SignedDuration) -> SignedDuration {
+    let half = SignedDuration::from_millis(500);
+    let rounded = SignedDuration::from_secs(gap.as_secs()).saturating_add(half);
+    if rounded < gap { rounded.saturating_add(SignedDuration::from_secs(1)) } else { rounded }
 }

@@ -103,7 +103,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
 
     // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
     // The rows are compared only once.
-    let lacks_rows = refusing.iter().any(|finding| comparison::is_reported_by(finding));
+    let lacks_rows = refusing.iter().any(|finding| comparison::CHECKS.contains(&finding.check.as_str()));
     if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) && !lacks_rows {
         *polls += 1;
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());

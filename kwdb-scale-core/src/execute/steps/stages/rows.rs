@@ -57,7 +57,8 @@ pub(super) fn await_comparison(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Op
 
 /// Stops at once if the comparison refuses, because another poll would not change it.
 pub(super) fn stop_if_refused(ctx: &Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
-    let refusal = assessment.refusals().find(|finding| comparison::is_reported_by(finding))?;
+    let refusal =
+        assessment.refusals().find(|finding| comparison::CHECKS.contains(&finding.check.as_str()))?;
     let advice = match advise_rewrite(ctx.obs) {
         _ if refusal.check != comparison::CHECK => format!("{}; then resume", refusal.cure.as_ref()?),
         Some(rewrite) => format!("{rewrite}; then resume"),

@@ -6,23 +6,24 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::ShortReplica;
+use crate::comparison::ShortReplica;
 use crate::observation::Observation;
 use crate::ports::RaftProgress;
 use crate::topology::NodeId;
 use crate::util::time::later;
 
 const CONFIRMATIONS: u32 = 3;
-/// The least time from one round of a range to its next.
-const ROUND: SignedDuration = SignedDuration::from_secs(5);
+/// The least time from one round of a range to its next. Rows expire at each full second, so the rounds fall
+/// on different parts of one.
+const ROUND: SignedDuration = SignedDuration::from_millis(5330);
 
 /// The replicas of one range that were short in its last count.
 #[derive(Clone, Debug)]
-pub(crate) struct Suspicion {
+pub(super) struct Suspicion {
     suspects: Vec<Suspect>,
     /// The nodes of that count. A count without one of them cannot refute it.
-    pub(crate) counted: Vec<NodeId>,
-    pub(crate) due: Timestamp,
+    pub(super) counted: Vec<NodeId>,
+    pub(super) due: Timestamp,
     failures: u32,
     /// The index that the leader had committed at its last report.
     committed: Option<u64>,
@@ -37,41 +38,41 @@ struct Suspect {
 
 impl Suspicion {
     /// The first round is due at once, because it clears most differences that came from concurrent writes.
-    pub(crate) fn new(short: Vec<ShortReplica>, counted: Vec<NodeId>, now: Timestamp) -> Self {
+    pub(super) fn new(short: Vec<ShortReplica>, counted: Vec<NodeId>, now: Timestamp) -> Self {
         let suspects = short.into_iter().map(Suspect::new).collect();
         Self { suspects, counted, due: now, failures: 0, committed: None }
     }
 
-    pub(crate) fn is_refuted(&self) -> bool {
+    pub(super) fn is_refuted(&self) -> bool {
         self.suspects.is_empty()
     }
 
-    pub(crate) fn confirmed(&self) -> impl Iterator<Item = &ShortReplica> {
+    pub(super) fn confirmed(&self) -> impl Iterator<Item = &ShortReplica> {
         self.suspects.iter().filter(|suspect| suspect.is_confirmed()).map(|suspect| &suspect.replica)
     }
 
-    pub(crate) fn open(&self) -> impl Iterator<Item = &ShortReplica> {
+    pub(super) fn open(&self) -> impl Iterator<Item = &ShortReplica> {
         self.suspects.iter().filter(|suspect| !suspect.is_confirmed()).map(|suspect| &suspect.replica)
     }
 
-    pub(crate) fn is_catching_up(&self) -> bool {
+    pub(super) fn is_catching_up(&self) -> bool {
         self.suspects.iter().any(|suspect| suspect.is_behind)
     }
 
     /// Returns the number of rounds that may still be needed, or have been in vain. The ranges with the
     /// fewest come first, so that some are settled even if the time does not suffice for all.
-    pub(crate) fn rounds_to_go(&self) -> u32 {
+    pub(super) fn rounds_to_go(&self) -> u32 {
         let confirmations = self.suspects.iter().map(|suspect| suspect.confirmations).min();
         CONFIRMATIONS.saturating_sub(confirmations.unwrap_or_default()) + self.failures
     }
 
-    pub(crate) fn has_survived_a_round(&self) -> bool {
+    pub(super) fn has_survived_a_round(&self) -> bool {
         self.suspects.iter().any(|suspect| suspect.confirmations > 0)
     }
 
     /// Notes which suspects are only behind. A replica has caught up if it has acknowledged every write that
     /// the leader had committed at its previous report.
-    pub(crate) fn note_report(&mut self, report: &RaftProgress, obs: &Observation) {
+    pub(super) fn note_report(&mut self, report: &RaftProgress, obs: &Observation) {
         let Some(committed) = self.committed.replace(report.commit) else { return };
 
         for suspect in &mut self.suspects {
@@ -83,7 +84,7 @@ impl Suspicion {
     }
 
     /// Keeps only the replicas that are `short` in the round that `began` at that time.
-    pub(crate) fn note_round(&mut self, short: Vec<ShortReplica>, counted: Vec<NodeId>, began: Timestamp) {
+    pub(super) fn note_round(&mut self, short: Vec<ShortReplica>, counted: Vec<NodeId>, began: Timestamp) {
         let earlier = std::mem::take(&mut self.suspects);
         for replica in short {
             let same = earlier.iter().find(|suspect| suspect.replica.node == replica.node).cloned();
@@ -99,7 +100,7 @@ impl Suspicion {
         self.due = later(began, ROUND);
     }
 
-    pub(crate) fn note_failure(&mut self, now: Timestamp) {
+    pub(super) fn note_failure(&mut self, now: Timestamp) {
         self.failures += 1;
         self.due = later(now, ROUND);
     }
@@ -107,7 +108,7 @@ impl Suspicion {
 
 impl Suspect {
     fn new(replica: ShortReplica) -> Self {
-        Self { replica, confirmations: 0, is_behind: false }
+        Self { replica: ShortReplica { is_caught_up: false, ..replica }, confirmations: 0, is_behind: false }
     }
 
     fn is_confirmed(&self) -> bool {
