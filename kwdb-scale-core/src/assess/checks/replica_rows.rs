@@ -165,8 +165,8 @@ fn doubts(rows: &Comparison) -> Vec<String> {
         // `AlterLifetime` records milliseconds, whatever the table's unit (ts_engine.cpp).
         lines.push(format!(
             "the retention of {} may be the cause: if ALTER TABLE has set it on timestamps in micro- or \
-             nanoseconds, only nodes that joined later hide expired rows; then repeat that ALTER TABLE, and compare \
-             again",
+             nanoseconds, only nodes that joined later hide expired rows; then repeat that ALTER TABLE, and \
+             DELETE the expired rows",
             name_tables(expiring)
         ));
     }

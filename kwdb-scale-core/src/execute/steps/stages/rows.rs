@@ -8,9 +8,9 @@ use crate::comparison::{self, Comparison, Crash};
 use crate::execute::event::Checks;
 use crate::execute::state::{Occasion, Stage, State};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
-use crate::journal::{StopReason, Stopped};
+use crate::journal::{Ledger, StopReason, Stopped};
 use crate::policy::TS_REBALANCE;
-use crate::request::{Request, ShortReplicas};
+use crate::request::Request;
 
 /// Returns `true` if the next mark or join waits for a comparison. A repair never does.
 pub(in crate::execute) fn must_be_compared(state: &State) -> bool {
@@ -20,23 +20,22 @@ pub(in crate::execute) fn must_be_compared(state: &State) -> bool {
 /// Returns the checks for a `request` that is the rest of the plan, or its next part. They get the comparison
 /// once there is one.
 pub(super) fn checks(state: &State, when: When, request: Request) -> Checks {
-    let mut checks = Checks::new(when, request);
-    checks.rows = state.comparisons.result(Occasion::Copy).cloned();
+    let mut rows = state.comparisons.result(Occasion::Copy).cloned();
 
-    // A plan that was made as the cure stays the cure, unless another node lacks rows too.
-    let ledger = &state.ledger;
-    let is_cure = ledger.is_planned_cure()
-        && checks
-            .rows
-            .iter()
-            .flat_map(Comparison::differing)
-            .all(|replica| ledger.plan.change.remove == [replica.node]);
-    if is_cure || ledger.ignores_short_replicas() {
-        let mut options = checks.request.operation.extra_options();
-        options.short_replicas = ShortReplicas::Ignore;
-        checks.request.operation = checks.request.operation.with(options);
+    // What the plan has accepted holds for the whole operation.
+    if let Some(rows) = &mut rows
+        && has_accepted(&state.ledger, rows)
+    {
+        rows.short.clear();
+        rows.suspected.clear();
     }
-    checks
+    Checks { rows, ..Checks::new(when, request) }
+}
+
+/// Returns `true` if the plan ignores short replicas, or was made as the cure and no other node lacks rows.
+fn has_accepted(ledger: &Ledger, rows: &Comparison) -> bool {
+    let is_only_leaving_node = rows.differing().all(|replica| ledger.plan.change.remove == [replica.node]);
+    ledger.ignores_short_replicas() || (ledger.is_planned_cure() && is_only_leaving_node)
 }
 
 /// Has the rows compared, once every other check has passed. Returns `None` if they are, or need not be.
