@@ -182,7 +182,7 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
 
 impl Scene {
     /// Returns a spy that records each query for the row counts of replicas.
-    async fn restart_with_spy_on_row_counts(&mut self) -> Arc<RowCounter> {
+    pub(super) async fn restart_with_spy_on_row_counts(&mut self) -> Arc<RowCounter> {
         let spy = RowCounter::new(&self.world);
         let shared = spy.clone();
         self.restart_with_ports(move |ports| Ports { facts: shared.clone(), ..ports }).await;

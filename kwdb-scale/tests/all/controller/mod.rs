@@ -5,6 +5,7 @@ mod fence;
 mod idle;
 mod members;
 mod repairs;
+mod rows;
 mod service;
 mod spares;
 mod unfinished;

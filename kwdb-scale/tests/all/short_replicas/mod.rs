@@ -3,6 +3,12 @@
 //! A `Plant` is a cluster with the spare host n9, and the time-series table `plant.meters` of `RANGES`
 //! ranges.
 
+mod crashes;
+mod repairs;
+mod resumes;
+mod rewrite;
+mod suspicions;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,6 +31,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The time after which KWDB has replaced the replicas of a dead node.
 const UNTIL_REPLICATED_AGAIN: Duration = Duration::from_secs(3000);
 const RANGES: usize = 12;
+const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 
 #[derive(Clone, Copy, Debug)]
 enum Counting {
@@ -32,6 +39,10 @@ enum Counting {
     Takes(Duration),
     Fails,
     Hangs,
+    /// This many further counts work, and the others fail.
+    FailsAfter(usize),
+    /// The next count exceeds the statement timeout, and the others work.
+    TimesOutOnce,
 }
 
 /// A source that records the counts of rows, and can disturb them.
@@ -73,7 +84,14 @@ impl FactSource for RowCounter {
             match counting {
                 Counting::Works => {}
                 Counting::Takes(time) => self.world.advance(time),
-                Counting::Fails => return Err(PortError::new(PortErrorKind::Other, "the engine has failed")),
+                Counting::FailsAfter(left @ 1..) => self.set(Counting::FailsAfter(left - 1)),
+                Counting::TimesOutOnce => {
+                    self.set(Counting::Works);
+                    return Err(PortError::new(PortErrorKind::Deadline, "statement timeout"));
+                }
+                Counting::Fails | Counting::FailsAfter(0) => {
+                    return Err(PortError::new(PortErrorKind::Other, "the engine has failed"));
+                }
                 Counting::Hangs => {
                     self.hangs.notify_one();
                     std::future::pending().await
@@ -84,6 +102,30 @@ impl FactSource for RowCounter {
     }
 }
 
+type ChangeAnswer = dyn Fn(&Address, Result<Answer, PortError>) -> Result<Answer, PortError> + Send + Sync;
+
+struct ChangedAnswers {
+    source: Arc<RowCounter>,
+    change: Box<ChangeAnswer>,
+}
+
+impl std::fmt::Debug for ChangedAnswers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ChangedAnswers")
+    }
+}
+
+#[async_trait]
+impl FactSource for ChangedAnswers {
+    fn seeds(&self) -> Vec<Address> {
+        self.source.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        (self.change)(gateway, self.source.fetch(gateway, query).await)
+    }
+}
+
 pub(crate) fn ignore_progress(_: usize, _: usize) {}
 
 /// Creates the time-series table `plant.meters`, and lets its ranges spread.
@@ -91,6 +133,33 @@ pub(crate) fn create_time_series_table(world: &World) {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
     world.cluster().create_table(table).unwrap();
     world.advance(15 * MINUTE);
+}
+
+/// Does what the manual tells a person: rewrites `plant.meters` until no replica is short.
+pub(crate) fn rewrite_rows(world: &World) {
+    let mut model = world.cluster();
+    model.set_setting(FOLLOWER_READS, "0.000001").unwrap();
+    for _ in 0..40 {
+        model.rewrite_table(&SimHost::numbered(1).address, "plant", "meters").unwrap();
+    }
+    model.reset_setting(FOLLOWER_READS).unwrap();
+    assert_eq!(model.short_replicas(), []);
+}
+
+/// Starts a scale-out by several nodes, and crashes before it starts the second.
+pub(crate) async fn crash_once_a_node_has_joined(world: &World, cluster: &Cluster, order: kwdb_scale::Start) {
+    let joined = Arc::new(Notify::new());
+    let notify = joined.clone();
+    let new_node = NodeId(u32::try_from(cluster.observe().await.unwrap().nodes.len()).unwrap() + 1);
+    world.when(move |model| model.membership_status(new_node).is_some(), move |_| notify.notify_one());
+
+    cluster.start(order).await.unwrap();
+    joined.notified().await;
+    cluster.simulate_crash().await;
+}
+
+pub(crate) fn is_running(world: &World, node: u16) -> bool {
+    world.cluster().rows(&SimHost::numbered(node).address, &Query::Cluster).is_ok()
 }
 
 /// A cluster with a time-series table, whose counts of rows a test can see and disturb.
@@ -115,6 +184,16 @@ impl Plant {
         let builder =
             ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
         Self { cluster: builder.build().await.unwrap(), world, counter }
+    }
+
+    /// Returns a further handle, whose answers pass through `change`.
+    async fn cluster_with_answers(
+        &self,
+        change: impl Fn(&Address, Result<Answer, PortError>) -> Result<Answer, PortError> + Send + Sync + 'static,
+    ) -> Cluster {
+        let facts = Arc::new(ChangedAnswers { source: self.counter.clone(), change: Box::new(change) });
+        let builder = ClusterBuilder::simulated(&self.world);
+        builder.ports(move |ports| Ports { facts: facts.clone(), ..ports }).build().await.unwrap()
     }
 
     fn lose_rows(&self, node: NodeId) {
@@ -262,21 +341,6 @@ async fn replacing_a_node_that_lacks_rows_is_refused_if_ranges_would_gain_replic
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusal_knows_no_cure_if_several_nodes_lack_rows() {
-    let plant = Plant::with_members(3).await;
-    plant.lose_rows(NodeId(2));
-    plant.lose_rows(NodeId(3));
-    let change = Change::replace(["n1"], ["n9"]).await_balance(false);
-
-    let refusal = plant.cluster.plan(change).await.unwrap_err();
-
-    assert!(
-        matches!(&*refusal.cures(), [Cure::Person(text)] if text.contains("no cure is known")),
-        "{refusal}"
-    );
-}
-
-#[tokio::test(start_paused = true)]
 async fn ignoring_short_replicas_spreads_the_loss_to_the_new_node() {
     let plant = Plant::with_members(3).await;
     plant.lose_rows(NodeId(2));
@@ -399,7 +463,7 @@ async fn count_that_crashes_a_node_costs_no_quorum() {
     }
 
     let first = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
-    assert!(first.to_string().contains("files are damaged"), "{first}");
+    assert_eq!(first.crashes.len(), 1, "{first}");
 
     // Further comparisons must not crash enough nodes to cost a quorum.
     for _ in 0..4 {
@@ -407,25 +471,6 @@ async fn count_that_crashes_a_node_costs_no_quorum() {
         plant.world.advance(Duration::from_secs(5));
     }
     assert_eq!(plant.world.cluster().ranges_without_quorum(), []);
-}
-
-#[tokio::test(start_paused = true)]
-async fn repair_that_needs_every_member_compares_only_at_its_end() {
-    let plant = Plant::with_members(3).await;
-    plant.lose_rows(NodeId(2));
-    plant.world.kill("n3");
-    plant.world.advance(MINUTE);
-    let repair = || Change::replace(["n3"], ["n9"]).gone().await_balance(false);
-
-    // Counting rows can crash a damaged node, and without n1 or n2 no range would have a quorum. So the plan
-    // counts no rows, and advises starting n3 instead of replacing it.
-    let note = plant.finding(repair(), "rows-compared").await;
-    assert!(note.message.contains("start it instead if you can"), "{note}");
-    assert_eq!(plant.counter.take_counts().len(), 0);
-
-    // The comparison at the end finds the loss on n2. The disks of n3 may still have those rows.
-    let proof = plant.start(repair()).await.wait().await.unwrap();
-    assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
 }
 
 async fn n3_is_dead_and_n2_lacks_rows() -> Plant {
@@ -543,6 +588,7 @@ async fn plan_counts_a_sample_that_covers_every_node_if_counting_is_slow() {
     // A plan has time for only five counts, and chooses them to cover all five nodes.
     let note = plant.finding(Change::add(["n9"]), "rows-compared").await;
     assert!(note.message.contains(&format!("in 5 of {RANGES}")), "{note}");
+    assert!(note.message.contains("run status --rows"), "{note}");
     let nodes_counted = BTreeSet::from_iter(plant.counter.take_counts().into_iter().flatten());
     assert_eq!(nodes_counted.len(), 5);
 }

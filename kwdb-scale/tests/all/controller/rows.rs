@@ -1,0 +1,118 @@
+//! Short replicas that stop an operation, and members that a count crashes.
+
+use kwdb_scale::{Change, NodeId};
+
+use super::*;
+use crate::short_replicas::{
+    crash_once_a_node_has_joined, create_time_series_table, is_running, rewrite_rows,
+};
+
+async fn scene_with_time_series() -> Scene {
+    let scene = Scene::four_members_and_two_spares().await;
+    create_time_series_table(&scene.world);
+    scene
+}
+
+impl Scene {
+    fn crash_alert(&self) -> Option<(NodeId, String)> {
+        self.controller.alerts().iter().find_map(|alert| match alert {
+            Alert::CountCrashed { node, token, .. } => Some((*node, token.clone())),
+            _ => None,
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_for_short_replicas_calls_a_person_and_gives_up_no_host() {
+    let mut scene = scene_with_time_series().await;
+    // n7 could take the place of a host that fails.
+    for host in ["n5", "n6", "n7"] {
+        scene.list_as_member(host);
+    }
+
+    // An earlier instance has crashed between two joins.
+    let plan = scene.cluster.plan(Change::add(["n5", "n6"]).await_balance(false)).await.unwrap();
+    crash_once_a_node_has_joined(&scene.world, &scene.cluster, plan.by("controller:earlier")).await;
+    scene.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
+    scene.world.cluster().lose_rows(NodeId(2));
+    scene.restart_with_ports(|ports| ports).await;
+
+    scene.run_for(6 * MINUTE).await;
+    assert_eq!(scene.alert_log(), "raised `stuck`");
+    scene.run_for(HOUR).await;
+    assert_eq!(scene.alert_log(), "raised `stuck`");
+    assert_eq!(scene.world.node_on("n6"), None);
+
+    rewrite_rows(&scene.world);
+    scene.run_for(HOUR).await;
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n5 n6");
+    assert_eq!(scene.count_operations().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_a_count_has_crashed_is_not_counted_until_a_person_releases_it() {
+    let mut scene = scene_with_time_series().await;
+    scene.world.cluster().tear_files(NodeId(2));
+    scene.list_as_member("n7");
+
+    scene.run_until_a_round_fails().await;
+    let (node, token) = scene.crash_alert().unwrap();
+    assert_eq!(node, NodeId(2));
+
+    scene.world.restart("n2");
+    scene.run_for(HOUR).await;
+    assert!(is_running(&scene.world, 2));
+    assert_eq!(scene.world.node_on("n7"), None);
+
+    scene.world.cluster().lose_rows(NodeId(2));
+    rewrite_rows(&scene.world);
+    scene.site.state().released.push(token);
+    scene.run_for(HOUR).await;
+    assert!(scene.world.node_on("n7").is_some());
+    assert_eq!(scene.controller.alerts(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn crashed_member_that_stays_off_is_replaced() {
+    let mut scene = scene_with_time_series().await;
+    scene.world.cluster().tear_files(NodeId(2));
+    scene.list_as_member("n7");
+
+    scene.run_for(UNTIL_LOST + HOUR).await;
+
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n5 n7");
+    assert_eq!(scene.crash_alert(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_whose_count_takes_the_quorum_fences_nothing() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(5));
+    let mut scene = Scene::listing_n1_to_n4(world).await;
+    scene.unlist("n4");
+    create_time_series_table(&scene.world);
+    scene.world.cluster().tear_files(NodeId(2));
+    scene.world.kill("n3");
+
+    scene.run_until_a_round_fails().await;
+    assert_eq!(scene.crash_alert().unwrap().0, NodeId(2));
+
+    scene.world.restart("n2");
+    scene.run_for(2 * UNTIL_LOST).await;
+    assert!(is_running(&scene.world, 2));
+    assert_eq!(scene.fenced_hosts(), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_whose_fence_is_forbidden_counts_nothing() {
+    // The spare is in another zone, and n3 may still run.
+    let mut scene = Scene::with_spares_in_zones("a").await;
+    create_time_series_table(&scene.world);
+    let spy = scene.restart_with_spy_on_row_counts().await;
+    scene.world.cut_off("n3");
+
+    scene.run_for(UNTIL_LOST + 20 * MINUTE).await;
+
+    assert!(scene.alert_log().contains("not-fenced"), "{}", scene.alert_log());
+    assert_eq!(spy.take_counts().len(), 0);
+}

@@ -1,0 +1,131 @@
+//! The advice to write the rows again, and its statements.
+
+use kwdb_scale::core::rows::Rows;
+
+use super::*;
+
+const RANGE_CACHE: &str = "sql.distsql.ts_range_cache.enabled";
+
+async fn plant_with_two_short_nodes(release: &str) -> Plant {
+    let plant = Plant::on(World::started_with(Config::release(release), StartMode::MultiReplica, 3)).await;
+    plant.lose_rows(NodeId(2));
+    plant.lose_rows(NodeId(3));
+    plant
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_for_several_short_nodes_advises_a_rewrite_after_which_the_change_runs() {
+    let plant = plant_with_two_short_nodes("V3.1.0").await;
+
+    let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
+    assert!(
+        matches!(&*refusal.cures(), [Cure::Person(text)] if text.starts_with("rewrite the rows")),
+        "{refusal}"
+    );
+
+    rewrite_rows(&plant.world);
+    plant.start(Change::add(["n9"])).await.wait().await.unwrap();
+    assert_eq!(plant.world.cluster().short_replicas(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rewrite_comes_before_the_removal_of_a_single_short_node() {
+    let plant = Plant::with_members(4).await;
+    plant.lose_rows(NodeId(3));
+
+    let cure = plant.finding(Change::add(["n9"]), "replica-rows").await.cure.unwrap();
+
+    assert!(cure.starts_with("rewrite the rows"), "{cure}");
+    assert!(cure.contains("or remove node 3"), "{cure}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn statements_quote_each_affected_table_and_name_their_risks() {
+    let plant = Plant::with_members(3).await;
+    let create = |database, table| {
+        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new(database, table, 2) };
+        plant.world.cluster().create_table(table).unwrap();
+        plant.world.advance(15 * MINUTE);
+    };
+    create("My.db", "a\"; DROP TABLE x; --");
+    create("plant", "two\nlines");
+    plant.lose_rows(NodeId(2));
+    create("plant", "whole");
+
+    let rewrite = plant.cluster.compare_rows(ignore_progress).await.unwrap().rewrite.unwrap();
+
+    let hostile = r#""My.db".public."a""; DROP TABLE x; --""#;
+    let meters = r#""plant".public."meters""#;
+    assert_eq!(
+        rewrite.statements,
+        [
+            format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001;"),
+            format!("INSERT INTO {hostile} SELECT * FROM {hostile};"),
+            format!("INSERT INTO {meters} SELECT * FROM {meters};"),
+            format!("RESET CLUSTER SETTING {FOLLOWER_READS};"),
+        ]
+    );
+    assert_eq!(rewrite.left_out, ["plant.two lines"]);
+    assert!(rewrite.to_string().contains("bring back rows whose DELETE was lost"), "{rewrite}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn statements_are_withheld_until_the_range_cache_is_off() {
+    let plant = plant_with_two_short_nodes("V3.2.1").await;
+    plant.world.cluster().set_setting(RANGE_CACHE, "true").unwrap();
+
+    let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
+    assert_eq!(rows.rewrite, None);
+    assert!(rows.finding.unwrap().cure.unwrap().contains(&format!("once {RANGE_CACHE} is false")));
+
+    plant.world.cluster().set_setting(RANGE_CACHE, "false").unwrap();
+    assert!(plant.cluster.compare_rows(ignore_progress).await.unwrap().rewrite.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_rewrite_is_offered_on_an_old_release_or_if_duplicates_are_kept() {
+    for (release, rule) in [("V3.0.1", "override"), ("V3.2.1", "keep.experimental")] {
+        let plant = plant_with_two_short_nodes(release).await;
+        plant.world.cluster().set_setting("ts.dedup.rule", rule).unwrap();
+
+        let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
+
+        assert_eq!(rows.rewrite, None);
+        let cure = rows.finding.unwrap().cure.unwrap();
+        assert!(!cure.contains("rewrite the rows") && cure.contains("copy"), "{cure}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_warns_until_the_setting_of_a_rewrite_is_reset() {
+    let plant = Plant::with_members(3).await;
+    let warns = async || {
+        let findings = plant.cluster.status().await.unwrap().findings;
+        findings.iter().any(|finding| finding.check == "follower-reads")
+    };
+
+    // KWDB shows the value in this form.
+    plant.world.cluster().set_setting(FOLLOWER_READS, "1E-06").unwrap();
+    assert!(warns().await);
+
+    plant.world.cluster().reset_setting(FOLLOWER_READS).unwrap();
+    assert!(!warns().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finding_names_a_retention_only_if_the_table_has_one() {
+    let plant = Plant::with_members(3).await;
+    plant.lose_rows(NodeId(3));
+    let with_retention = plant.cluster_with_answers(|_, mut answer| {
+        if let Ok(Answer { rows: Rows::Retentions(tables), .. }) = &mut answer {
+            tables.extend(0..1000);
+        }
+        answer
+    });
+    let describe = async |cluster: &Cluster| {
+        cluster.compare_rows(ignore_progress).await.unwrap().finding.unwrap().to_string()
+    };
+
+    assert!(describe(&with_retention.await).await.contains("the retention of plant.meters may be the cause"));
+    assert!(!describe(&plant.cluster).await.contains("retention"));
+}
