@@ -139,6 +139,8 @@ pub(crate) enum Fault {
     Returns(NodeId),
     /// The time-series replicas of the node lose their rows.
     LosesRows(NodeId),
+    /// A person writes the time-series rows again.
+    RowsAreRewritten,
     HookFails(Hook),
     HooksWork,
     DecommissionByHand(NodeId),
@@ -277,6 +279,8 @@ pub(crate) enum Flag {
     BatchOfOne,
     IgnoreStreams,
     IgnoreShort,
+    /// A repair is planned and started without a count of rows.
+    Uncounted,
     RateMiB(u64),
 }
 
@@ -298,6 +302,7 @@ impl Flag {
             Self::BatchOfOne => change.batch(NonZeroU32::MIN),
             Self::IgnoreStreams => change.streams(Streams::Ignore),
             Self::IgnoreShort => change.short_replicas(ShortReplicas::Ignore),
+            Self::Uncounted => change,
             Self::RateMiB(rate) => change.rate(Rate::new(rate << 20).unwrap()),
         }
     }

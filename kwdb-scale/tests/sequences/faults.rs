@@ -33,6 +33,7 @@ impl Scene {
                 false
             }
             Fault::LosesRows(id) => self.setup.has(Feature::TimeSeries) && members.contains(&id),
+            Fault::RowsAreRewritten => self.setup.has(Feature::TimeSeries),
             Fault::Returns(id) => dead.contains(&id) && !self.lost.contains(&id),
             Fault::DecommissionByHand(id) => {
                 is_whole && members.len() > FEWEST_MEMBERS && members.contains(&id)
@@ -58,6 +59,7 @@ impl Scene {
             }
             Fault::HostIsLost(host) => self.lose_host(host),
             Fault::LosesRows(id) => self.probe.lose_rows(id),
+            Fault::RowsAreRewritten => self.probe.rewrite_rows(),
             Fault::Returns(id) => self.restart(id),
             Fault::HookFails(hook) => self.probe.record().failing_hook = Some(hook),
             Fault::HooksWork => self.probe.record().failing_hook = None,

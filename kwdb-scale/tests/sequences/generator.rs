@@ -135,6 +135,8 @@ impl Generator {
         let mut flags = self.choose_flags();
         if self.lost_rows.one_in(3) {
             flags.push(Flag::IgnoreShort);
+        } else if self.lost_rows.one_in(4) {
+            flags.push(Flag::Uncounted);
         }
 
         if let Some(dead) = scene.nodes(Node::is_dead).pop()
@@ -278,6 +280,11 @@ impl Generator {
     }
 
     fn choose_loss_of_rows(&mut self, scene: &Scene) -> Option<Fault> {
+        let has_short_replicas = !scene.world.cluster().short_replicas().is_empty();
+        if has_short_replicas && self.lost_rows.one_in(4) {
+            return Some(Fault::RowsAreRewritten);
+        }
+
         let victims = scene.ids(|node| scene.is_possible(Fault::LosesRows(node.id)));
         let victim = self.lost_rows.pick(&victims)?;
         self.lost_rows.one_in(20).then_some(Fault::LosesRows(victim))

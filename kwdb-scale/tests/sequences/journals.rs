@@ -17,6 +17,7 @@ impl Probe {
         self.check_ranges();
         self.judge_controller(&id.journal, entry);
         self.track(id, entry);
+        self.check_rows_after_resume(entry);
 
         if matches!(
             entry,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kwdb_scale::core::execute::Stopped;
 use kwdb_scale::{
     Cluster, Cure, End, Error, ErrorReason, Hook, NodeId, NodeRef, Operation, Past, Plan, Recommission,
-    ResumeOptions, Start, StopReason, Unfinished, Why,
+    ResumeOptions, Review, ReviewRequest, Start, StopReason, Unfinished, Why,
 };
 use tokio::sync::Notify;
 
@@ -38,7 +38,16 @@ impl Scene {
             self.create_hosts(*host);
         }
 
-        match self.cluster(operator).plan_within(goal.to_change(flags), PLAN_PATIENCE).await {
+        let cluster = self.cluster(operator);
+        let change = goal.to_change(flags);
+        let planned = if flags.contains(&Flag::Uncounted) {
+            let request = ReviewRequest::new(change).patience(PLAN_PATIENCE).without_counting();
+            cluster.review(request).await.and_then(Review::into_plan)
+        } else {
+            cluster.plan_within(change, PLAN_PATIENCE).await
+        };
+
+        match planned {
             Ok(plan) => {
                 Ok(Planned { operator, plan, promise: Promise::new(goal, flags, &self.probe.nodes()) })
             }
@@ -53,6 +62,7 @@ impl Scene {
     /// Starts a plan, and returns how its run ended. Returns `None` if it did not start, or crashed.
     pub(crate) async fn start(&mut self, planned: Planned, course: Course) -> Checked<Option<End>> {
         let Planned { operator, plan, promise } = planned;
+        let is_uncounted = promise.has(Flag::Uncounted);
         self.probe.record().starting = Some(promise);
 
         let gone = plan.gone();
@@ -60,6 +70,7 @@ impl Scene {
             Some(consent) => plan.approve(consent),
             None => plan.into(),
         };
+        let order = if is_uncounted { order.without_counting() } else { order };
 
         let before = self.unfinished_states(operator).await;
         let cluster = self.cluster(operator);

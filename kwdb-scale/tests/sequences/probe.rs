@@ -98,6 +98,8 @@ pub(crate) struct Record {
     pub(crate) timing: Timing,
     /// The last time at which a node lost rows.
     pub(crate) rows_lost_at: Option<Timestamp>,
+    /// The time of a resume that has neither marked nor started a node yet.
+    pub(crate) resumed_at: Option<Timestamp>,
     pub(crate) outcomes: Vec<Outcome>,
     /// The rules of the controllers, while they run.
     pub(crate) controller: Option<Rules>,

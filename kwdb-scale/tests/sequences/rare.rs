@@ -24,6 +24,7 @@ pub(crate) fn all() -> Vec<Case> {
         someone_else_marks_a_node_before_our_mark,
         new_nodes_crash_during_replacements,
         rows_are_lost_before_and_during_changes,
+        rows_are_lost_between_two_joins,
         recommission_fails_during_a_shutdown,
         member_returns_after_a_failed_recommission,
     ]
@@ -203,6 +204,21 @@ fn rows_are_lost_before_and_during_changes() -> Sequence {
             Plan(Add(vec![Host(5)]), vec![IgnoreShort]),
             Start(Undisturbed),
             Inject(IsLost(NodeId(1))),
+        ],
+    }
+}
+
+fn rows_are_lost_between_two_joins() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 3, features: vec![TimeSeries] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Add(vec![Host(4), Host(5)]), vec![]),
+            Start(Interrupted(AfterSteps(1), Crash)),
+            Inject(LosesRows(NodeId(3))),
+            Wait(60),
+            Turn(Alice),
+            Tell(0, Resume, Undisturbed),
         ],
     }
 }

@@ -121,9 +121,12 @@ async fn cure_refusal(scene: &mut Scene, operator: Operator, refusal: &Error) {
     }
 }
 
-/// Repairs the hooks, ends what an upgrade has set, and restarts the members that are down or drained.
+/// Repairs the hooks, rewrites the rows, ends what an upgrade has set, and restarts the members that are down or drained.
 fn ask_a_person(scene: &mut Scene) {
     scene.inject(Fault::HooksWork);
+    if !scene.world.cluster().short_replicas().is_empty() {
+        scene.inject(Fault::RowsAreRewritten);
+    }
 
     if scene.world.cluster().bars_marks() && scene.ids(Node::is_dead).is_empty() {
         scene.world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();

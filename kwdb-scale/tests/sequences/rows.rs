@@ -1,9 +1,10 @@
 //! Invariant 17: no node joins beside a short replica, and no such change ends, without a refusal or a
-//! warning.
+//! warning. That also holds for the first join after a resume.
 
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
+use kwdb_scale::core::journal::{Act, Record};
 use kwdb_scale::{End, NodeId, WarningKind};
 
 use crate::action::Flag;
@@ -12,12 +13,44 @@ use crate::probe::{Probe, Tracked};
 
 /// A loss that is younger may have come after the counts.
 const TIME_TO_NOTICE: SignedDuration = SignedDuration::from_secs(4);
+/// A release without this setting has a rewrite read only the lease holders.
+const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 const REPLICAS: usize = 3;
 
 impl Probe {
     pub(crate) fn lose_rows(&self, node: NodeId) {
         self.world.cluster().lose_rows(node);
         self.record().rows_lost_at = Some(self.world.now());
+    }
+
+    pub(crate) fn rewrite_rows(&self) {
+        let Some(gateway) = self.nodes().into_iter().find(|node| node.is_up) else { return };
+        let mut model = self.world.cluster();
+        model.set_setting(FOLLOWER_READS, "0.000001").unwrap_or_default();
+        for _ in 0..40 {
+            model.rewrite_table(&gateway.host.address, "app", "series").unwrap();
+        }
+        model.reset_setting(FOLLOWER_READS).unwrap_or_default();
+    }
+
+    pub(crate) fn check_rows_after_resume(&self, entry: &Record) {
+        let act = match entry {
+            Record::Resumed | Record::ResumedBy { .. } => {
+                self.record().resumed_at = Some(self.world.now());
+                return;
+            }
+            Record::Admitted => None,
+            Record::Intent { act: act @ (Act::Start { .. } | Act::Mark { .. }), .. } => Some(act),
+            _ => return,
+        };
+
+        let resumed_at = self.record().resumed_at.take();
+        let lost_at = self.record().rows_lost_at;
+        let was_lost_before = lost_at.zip(resumed_at).is_some_and(|(lost, resumed)| lost <= resumed);
+        if was_lost_before && matches!(act, Some(Act::Start { .. })) {
+            let operation = self.record().running().clone();
+            self.check_rows_at_admission(&operation);
+        }
     }
 
     pub(crate) fn check_rows_at_admission(&self, operation: &Tracked) {
@@ -41,7 +74,8 @@ impl Probe {
         }
 
         let short = self.noticeable_short_nodes(operation);
-        if matches!(end, End::Done(_)) && !short.is_empty() && !has_warned {
+        let is_uncounted = operation.promise.has(Flag::Uncounted) && operation.ledger.plan.marks_dead_nodes();
+        if matches!(end, End::Done(_)) && !short.is_empty() && !has_warned && !is_uncounted {
             self.fail(format!("17: a change is done without a word, although {short:?} lack rows"));
         }
     }
