@@ -45,6 +45,7 @@ mod pasted;
 mod pause;
 #[path = "../../../kwdb-scale-sql/tests/postgres/mod.rs"]
 mod postgres;
+mod power_cut;
 mod printed;
 mod refuse;
 mod rows;
@@ -184,6 +185,11 @@ const SYSTEMD: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    both("power_cut_site_is_cured_and_scaled_out", power_cut::site_is_cured_and_scaled_out),
+    both(
+        "power_cut_site_that_loses_a_machine_is_repaired_and_cured",
+        power_cut::site_that_loses_a_machine_is_repaired_and_cured,
+    ),
     both("short_replicas_are_cured_among_three", rows::short_replicas_are_cured_among_three),
     both("short_replicas_are_cured_among_four", rows::short_replicas_are_cured_among_four),
     sim_only(

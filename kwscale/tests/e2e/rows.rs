@@ -14,9 +14,9 @@ const ROWS: u64 = 1000;
 const FIRST_READING: u64 = 1_760_000_000_000;
 
 // The exit codes of `status --rows`.
-const ALL_EQUAL: i32 = 0;
+pub(crate) const ALL_EQUAL: i32 = 0;
 const NOT_ALL_COMPARED: i32 = 3;
-const SHORT_REPLICA: i32 = 5;
+pub(crate) const SHORT_REPLICA: i32 = 5;
 
 pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
     let speed = 1;
@@ -96,12 +96,12 @@ fn lose_rows_on_n3_and_apply_the_suggested_cure(case: &Case, members: u32) {
 }
 
 /// The result of `status --rows`.
-struct Comparison {
-    exit: i32,
-    rows: Value,
+pub(crate) struct Comparison {
+    pub(crate) exit: i32,
+    pub(crate) rows: Value,
 }
 
-fn compare_replicas(lab: &TestLab<'_>) -> Comparison {
+pub(crate) fn compare_replicas(lab: &TestLab<'_>) -> Comparison {
     let out = lab.kwscale(&["status", "--rows", "--format", "json"]);
     Comparison { exit: out.code.unwrap(), rows: out.json()["rows"].take() }
 }
@@ -115,7 +115,7 @@ fn await_flush(case: &Case, lab: &TestLab<'_>, host: &str) {
 }
 
 /// Does to a store what a power cut has done to a real one.
-fn empty_version_files(case: &Case, lab: &TestLab<'_>, host: &str) {
+pub(crate) fn empty_version_files(case: &Case, lab: &TestLab<'_>, host: &str) {
     let engine = lab.inside(&format!("nodes/{host}/store/tsdb"));
     if case.real.is_none() {
         fs::create_dir_all(engine.join("vg_001")).unwrap();
@@ -182,7 +182,7 @@ fn count(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<u
 }
 
 /// Runs a query with KWDB's own client. Returns `None` if it fails.
-fn read_numbers(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<Vec<u64>> {
+pub(crate) fn read_numbers(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<Vec<u64>> {
     let address = lab.listen_addr(gateway);
     let out =
         case.run(&lab.kwbase(), &["sql", "--insecure", "--host", &address, "--format=csv", "-e", query]);
