@@ -34,6 +34,9 @@ pub const CHECK: &str = "replica-rows";
 pub const UNSETTLED_CHECK: &str = "replica-rows-unsettled";
 /// The name of the check that reports [crashes](Comparison::crashes).
 pub const CRASH_CHECK: &str = "count-crashed";
+/// The name of the note that every plan has whose rows were compared.
+#[doc(hidden)]
+pub const EXTENT_CHECK: &str = "rows-compared";
 /// The checks that rest on a comparison, so that only another one can change their findings.
 #[doc(hidden)]
 pub const CHECKS: [&str; 3] = [CHECK, UNSETTLED_CHECK, CRASH_CHECK];

@@ -108,7 +108,7 @@ impl Ledger {
     /// Returns the warning that new copies may lack rows too. `loss` says which rows a node lacks.
     fn short_replica_warning(&self, loss: &str) -> Warning {
         let mut text = format!(
-            "{loss}; copies of its replicas lack them too, until they are rewritten: status --rows shows whether that is still needed"
+            "{loss}; unless they were rewritten since, copies of its replicas lack them too: status --rows has the cure"
         );
 
         let gone = self.plan.gone();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
+use kwdb_scale_core::comparison::EXTENT_CHECK;
 use kwdb_scale_core::host_facts::DirectoryUser;
 use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
@@ -53,36 +54,49 @@ impl Cluster {
                 answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
             }
 
-            match self.object_to_fuller_copies(&nodes, &observation).await {
-                Ok(objections) => answer.objections.extend(objections),
-                Err(error) => answer.evidence.push(unknown_history(&error)),
+            if let Err(error) = self.look_for_fuller_copies(&mut answer, &nodes, &observation).await {
+                answer.evidence.push(unknown_history(&error));
             }
             Ok(Answer::new(answer, untested, observation))
         })
     }
 
     /// Objects to each of the nodes that a repair has removed while other replicas lacked rows. The disk of
-    /// such a node may have time-series rows that the cluster has lost.
-    async fn object_to_fuller_copies(
+    /// such a node may have time-series rows that the cluster has lost. Says so if its plan has not counted.
+    async fn look_for_fuller_copies(
         &self,
+        answer: &mut CoreAnswer,
         nodes: &[NodeId],
         observation: &Observation,
-    ) -> Result<Vec<Finding>, Error> {
+    ) -> Result<(), Error> {
         if !observation.has_series() {
-            return Ok(Vec::new());
+            return Ok(());
         }
-        let Some(cluster) = observation.cluster_id.known() else { return Ok(Vec::new()) };
+        let Some(cluster) = observation.cluster_id.known() else { return Ok(()) };
         let history = self.history_of(cluster).await?;
 
         let mut may_have_more_rows = BTreeSet::new();
+        let mut uncounted = BTreeSet::new();
         for past in history.operations() {
+            let plan = &past.ledger().plan;
             if past.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica) {
-                may_have_more_rows.extend(past.ledger().plan.gone());
+                may_have_more_rows.extend(plan.gone());
+            } else if plan.findings.iter().all(|finding| finding.check != EXTENT_CHECK) {
+                uncounted.extend(plan.gone());
             }
         }
 
-        let to_keep = nodes.iter().copied().filter(|node| may_have_more_rows.contains(node));
-        Ok(to_keep.map(fuller_copy_objection).collect())
+        for node in nodes {
+            if may_have_more_rows.contains(node) {
+                answer.objections.push(fuller_copy_objection(*node));
+            } else if uncounted.contains(node) {
+                answer.evidence.push(format!(
+                    "no rows were counted before the repair of {node}, so it is unknown whether its disks have rows \
+                     that the cluster lacks; keep them unless status --rows exits with 0"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Asks the hosts of the removed nodes in `answer` whether their disks may be wiped. Adds an objection to

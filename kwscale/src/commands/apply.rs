@@ -95,6 +95,9 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }
     warn_never_start_again(ui, exit, &gone);
+    if args.skip_row_count && exit == Exit::Done {
+        ui.say("warning: no rows were counted; keep the disks of the lost machine until status --rows exits with 0");
+    }
     tidy_after_success(ui, global, &cluster, &survey.journals, exit).await;
     Ok(exit)
 }

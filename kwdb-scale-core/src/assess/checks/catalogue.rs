@@ -710,7 +710,7 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::warn_of_follower_reads,
     },
     Check {
-        name: "rows-compared",
+        name: comparison::EXTENT_CHECK,
         what: "in how many time-series ranges the rows were compared",
         source: "each count scans the meta ranges (server/admin.go)",
         severities: Severities { scale_out: INFO, scale_in: INFO, replace: INFO, nothing: NO },

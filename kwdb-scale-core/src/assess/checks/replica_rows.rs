@@ -237,8 +237,8 @@ fn advise_copying_stores(why: NoRewrite) -> String {
 
 fn cure_before_repair(cx: &Context<'_>) -> String {
     format!(
-        "the repair can copy replicas that lack rows, and {} may have the best copy, so start it instead if you can; once \
-         it is marked, leave it off and keep its disks; status --rows can count only after the repair",
+        "status --rows can count only after the repair, which can copy replicas that lack rows; {} may have the best \
+         copy, so start it instead if you can; once it is marked, leave it off and keep its disks",
         format_node_ids(&cx.change.remove)
     )
 }

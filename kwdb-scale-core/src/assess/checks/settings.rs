@@ -171,7 +171,10 @@ pub(super) fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
 
     let consequence =
         "time-series ranges are not balanced onto the new node, which gets little or no such data";
-    let cure = format!("SET CLUSTER SETTING {TS_REBALANCE} = true;");
+    // A repair often follows a power cut, after which a person has switched balancing off on purpose.
+    let are_rows_unknown = cx.is_repair() && cx.has_series && cx.comparison().is_none();
+    let condition = if are_rows_unknown { "once status --rows exits with 0: " } else { "" };
+    let cure = format!("{condition}SET CLUSTER SETTING {TS_REBALANCE} = true;");
     if is_off(cx, TS_REBALANCE) {
         return vec![Problem::new(format!("{TS_REBALANCE} is false: {consequence}")).cure(cure)];
     }

@@ -90,4 +90,18 @@ async fn person_can_repair_without_any_count_and_the_plan_does_not_record_that()
 
     plant.cluster.start(Start::from(plan).without_counting()).await.unwrap().wait().await.unwrap();
     assert_eq!(plant.counter.take_counts().len(), 0);
+
+    let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
+    assert!(answer.to_string().contains("no rows were counted before the repair"), "{answer}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_without_a_count_does_not_advise_switching_balancing_on_at_once() {
+    let plant = plant_without_n3().await;
+    plant.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
+
+    let review = plant.cluster.review(ReviewRequest::new(repair()).without_counting()).await.unwrap();
+
+    let warning = review.findings().iter().find(|finding| finding.check == "ts-rebalance-off").unwrap();
+    assert!(warning.cure.as_ref().unwrap().starts_with("once status --rows exits with 0"), "{warning}");
 }
