@@ -92,6 +92,8 @@ pub enum WarningKind {
     /// A member went down while its rows were counted. Another count may crash it again, so call a person
     /// before the next plan, start or resume.
     CountCrashed = 28,
+    /// The counts of a range's replicas have differed, and that could be neither confirmed nor refuted in time.
+    RowsUnsettled = 29,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

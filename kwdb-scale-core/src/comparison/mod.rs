@@ -27,6 +27,7 @@ use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;
 use crate::topology::{NodeId, RangeId, format_node_ids};
+use crate::warning::{Warning, WarningKind};
 
 /// The name of the check that reports short replicas.
 pub const CHECK: &str = "replica-rows";
@@ -102,6 +103,14 @@ impl Comparison {
     /// Returns the short replicas, and then the suspected ones.
     pub(crate) fn differing(&self) -> impl Iterator<Item = &ShortReplica> {
         self.short.iter().chain(&self.suspected)
+    }
+
+    pub(crate) fn warning_of_suspicion(&self) -> Option<Warning> {
+        if self.suspected.is_empty() {
+            return None;
+        }
+        let text = format!("{}; run status --rows", describe_suspicion(&self.suspected));
+        Some(Warning::new(WarningKind::RowsUnsettled, text))
     }
 
     /// Returns the nodes that have a short replica.

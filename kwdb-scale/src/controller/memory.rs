@@ -40,6 +40,9 @@ pub(super) struct Memory {
     /// or emptied and silent.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<FailureStreak>,
+    /// The operation whose last run here has stopped because its count of rows crashed a member or stayed
+    /// open. Its journal shows only a stop, which would count against its new host.
+    pub(super) stopped_by_count: Option<String>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
     pub(super) members_alert: Option<Alert>,
     /// The alerts that were reported, and have not cleared.

@@ -192,6 +192,14 @@ impl Controller {
 
         // This returns once the lock is free.
         let result = operation.wait().await;
+        let is_of_count = |kind| matches!(kind, WarningKind::CountCrashed | WarningKind::RowsUnsettled);
+        self.memory.stopped_by_count = match &result {
+            Err(stopped) if stopped.warnings().iter().any(|warning| is_of_count(warning.kind)) => {
+                Some(stopped.id().to_owned())
+            }
+            _ => None,
+        };
+
         if let Err(stopped) = result
             && matches!(stopped.end(), End::Stopped(end) if end.reason.is_final())
         {

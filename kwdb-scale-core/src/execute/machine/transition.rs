@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
-use crate::comparison::{Comparison, Crash, describe_suspicion};
+use crate::comparison::{Comparison, Crash};
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
@@ -581,10 +581,12 @@ impl Transition<'_> {
             for warning in self.state.ledger.short_replica_warnings() {
                 self.warn(warning);
             }
-            if !comparison.suspected.is_empty() {
-                let text = format!("{}; run status --rows", describe_suspicion(&comparison.suspected));
-                self.warn(Warning::new(WarningKind::Untested, text));
-            }
+        }
+        // The journal does not keep a suspicion, so no later line of the run would show it.
+        if occasion != Some(Occasion::Start)
+            && let Some(warning) = comparison.warning_of_suspicion()
+        {
+            self.warn(warning);
         }
 
         let crash_warnings = comparison.crashes.iter().map(Crash::warning);

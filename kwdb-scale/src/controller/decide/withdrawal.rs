@@ -46,6 +46,9 @@ impl Situation<'_> {
     pub(super) fn decide_on_withdrawal(&self) -> Option<Decision> {
         let past = self.history.unfinished().into_iter().next()?;
         let host = failing_host(past)?;
+        if self.memory.stopped_by_count.as_deref() == Some(past.id()) {
+            return None;
+        }
 
         // Two runs have failed by now. That is enough after `alert_after` without progress, and until then a
         // third must fail.

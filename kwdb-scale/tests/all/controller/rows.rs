@@ -4,7 +4,7 @@ use kwdb_scale::{Change, NodeId};
 
 use super::*;
 use crate::short_replicas::{
-    crash_once_a_node_has_joined, create_time_series_table, is_running, rewrite_rows,
+    Counting, RANGES, crash_once_a_node_has_joined, create_time_series_table, is_running, rewrite_rows,
 };
 
 async fn scene_with_time_series() -> Scene {
@@ -22,19 +22,42 @@ impl Scene {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn stop_for_short_replicas_calls_a_person_and_gives_up_no_host() {
-    let mut scene = scene_with_time_series().await;
+/// An earlier instance has crashed between the joins of n5 and n6, and n2 has lost its rows since.
+async fn scene_with_interrupted_addition() -> Scene {
+    let scene = scene_with_time_series().await;
     // n7 could take the place of a host that fails.
     for host in ["n5", "n6", "n7"] {
         scene.list_as_member(host);
     }
 
-    // An earlier instance has crashed between two joins.
     let plan = scene.cluster.plan(Change::add(["n5", "n6"]).await_balance(false)).await.unwrap();
     crash_once_a_node_has_joined(&scene.world, &scene.cluster, plan.by("controller:earlier")).await;
     scene.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
     scene.world.cluster().lose_rows(NodeId(2));
+    scene
+}
+
+#[tokio::test(start_paused = true)]
+async fn stops_for_an_open_suspicion_give_up_no_host() {
+    let mut scene = scene_with_interrupted_addition().await;
+    let spy = scene.restart_with_spy_on_row_counts().await;
+
+    // The first pass of each run sees the loss, and no later count works.
+    for _ in 0..10 {
+        spy.set(Counting::FailsAfter(2 * RANGES));
+        scene.run_for(limits().interval).await;
+    }
+    assert_eq!(scene.world.node_on("n6"), None);
+
+    rewrite_rows(&scene.world);
+    spy.set(Counting::Works);
+    scene.run_for(HOUR).await;
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n5 n6");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_for_short_replicas_calls_a_person_and_gives_up_no_host() {
+    let mut scene = scene_with_interrupted_addition().await;
     scene.restart_with_ports(|ports| ports).await;
 
     scene.run_for(6 * MINUTE).await;

@@ -30,11 +30,11 @@ use crate::switches::Switches as _;
 const MINUTE: Duration = Duration::from_secs(60);
 /// The time after which KWDB has replaced the replicas of a dead node.
 const UNTIL_REPLICATED_AGAIN: Duration = Duration::from_secs(3000);
-const RANGES: usize = 12;
+pub(crate) const RANGES: usize = 12;
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 
 #[derive(Clone, Copy, Debug)]
-enum Counting {
+pub(crate) enum Counting {
     Works,
     Takes(Duration),
     Fails,
@@ -60,7 +60,7 @@ impl RowCounter {
         Arc::new(Self { world: world.clone(), counting, counts: Mutex::default(), hangs: Notify::new() })
     }
 
-    fn set(&self, counting: Counting) {
+    pub(crate) fn set(&self, counting: Counting) {
         *self.counting.lock().unwrap() = counting;
     }
 
