@@ -343,11 +343,7 @@ async fn dead_node_whose_host_cannot_be_verified_is_not_fenced_if_rows_are_at_ri
 /// be down for another hour, and is fenced again.
 #[tokio::test(start_paused = true)]
 async fn fenced_node_that_returns_and_dies_again_needs_a_second_fence() {
-    // The cluster and its list have n1 to n3, and n5 is the spare.
-    let world = World::started(3);
-    world.add_host(SimHost::numbered(5));
-    let mut scene = Scene::listing_n1_to_n4(world).await;
-    scene.unlist("n4");
+    let mut scene = Scene::three_members_and_one_spare().await;
 
     // The fenced n3 boots again just when its spare starts.
     let boot = SimHost::numbered(3).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);

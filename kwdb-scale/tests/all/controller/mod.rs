@@ -183,6 +183,15 @@ impl Scene {
         Self { world, site, store, cluster, controller }
     }
 
+    /// The cluster and its list have n1 to n3, and n5 is the spare.
+    async fn three_members_and_one_spare() -> Self {
+        let world = World::started(3);
+        world.add_host(SimHost::numbered(5));
+        let scene = Self::listing_n1_to_n4(world).await;
+        scene.unlist("n4");
+        scene
+    }
+
     /// Returns a further handle on the store, with other ports.
     async fn cluster_with(&self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) -> Cluster {
         let builder = ClusterBuilder::simulated(&self.world).store(self.store.connect());

@@ -109,10 +109,7 @@ async fn crashed_member_that_stays_off_is_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_whose_count_takes_the_quorum_fences_nothing() {
-    let world = World::started(3);
-    world.add_host(SimHost::numbered(5));
-    let mut scene = Scene::listing_n1_to_n4(world).await;
-    scene.unlist("n4");
+    let mut scene = Scene::three_members_and_one_spare().await;
     create_time_series_table(&scene.world);
     scene.world.cluster().tear_files(NodeId(2));
     scene.world.kill("n3");
