@@ -166,7 +166,7 @@ pub(crate) fn describe_suspicion(suspected: &[ShortReplica]) -> String {
     )
 }
 
-pub(crate) fn nodes_of(replicas: &[ShortReplica]) -> Vec<NodeId> {
+fn nodes_of(replicas: &[ShortReplica]) -> Vec<NodeId> {
     Vec::from_iter(BTreeSet::from_iter(replicas.iter().map(|replica| replica.node)))
 }
 

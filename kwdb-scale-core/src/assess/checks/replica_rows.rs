@@ -64,7 +64,8 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let rewrite = advise_rewrite(cx.obs);
-    let only_short_node = only_node(&rows.short);
+    let short_nodes = rows.short_nodes();
+    let only_short_node = short_nodes.first().copied().filter(|_| short_nodes.len() == 1);
     let is_cure = only_short_node.is_some_and(|node| is_cure(cx, &rows.short, node));
     let (further_advice, remedies) = match only_short_node {
         _ if cx.is_repair() => (Some(cure_before_repair(cx)), Vec::new()),
@@ -124,11 +125,6 @@ pub(super) fn warn_of_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
 fn goes_ahead(cx: &Context<'_>) -> bool {
     let goal = &cx.request.operation;
     goal.takes_over() || ignores_short_replicas(goal)
-}
-
-fn only_node(replicas: &[ShortReplica]) -> Option<NodeId> {
-    let node = replicas.first()?.node;
-    replicas.iter().all(|replica| replica.node == node).then_some(node)
 }
 
 /// Returns the advice to write the rows again, unless that would do harm or nothing.

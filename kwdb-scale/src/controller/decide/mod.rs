@@ -5,7 +5,8 @@
 //! action among them is taken, and each call for a person becomes an alert.
 //!
 //! `difference.rs` compares the list with the nodes, `spares.rs` chooses hosts, `fence.rs` judges the plan
-//! before a fence, and `withdrawal.rs` gives a bad host up. `crashes.rs` withholds actions that would count a damaged node. `silence.rs` and `zones.rs` only raise alerts.
+//! before a fence, and `withdrawal.rs` gives a bad host up. `crashes.rs` withholds actions that would count a
+//! damaged node. `silence.rs` and `zones.rs` only raise alerts.
 
 mod crashes;
 mod difference;

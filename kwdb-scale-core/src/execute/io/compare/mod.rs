@@ -45,7 +45,7 @@ pub struct Compare<'a> {
     pub on_progress: &'a mut (dyn FnMut(usize, usize) + Send),
 }
 
-/// What is known about one range.
+/// The result of comparing one range so far.
 enum Standing {
     Equal,
     Differs(Suspicion),
