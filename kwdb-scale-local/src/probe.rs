@@ -50,7 +50,27 @@ async fn probe_address(to: SocketAddr) -> PortState {
         // as the source. The socket is then connected to itself, although nothing listens.
         Ok(stream) if stream.local_addr().is_ok_and(|local| local == to) => PortState::Closed,
         Ok(_) => PortState::Open,
-        Err(e) if e.kind() == ErrorKind::ConnectionRefused => PortState::Closed,
-        Err(_) => PortState::NoAnswer,
+        Err(error) => state_after(&error),
+    }
+}
+
+fn state_after(error: &std::io::Error) -> PortState {
+    match error.kind() {
+        ErrorKind::ConnectionRefused => PortState::Closed,
+        _ => PortState::NoAnswer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refusal_shows_that_a_port_is_closed() {
+        assert_eq!(state_after(&ErrorKind::ConnectionRefused.into()), PortState::Closed);
+
+        for kind in [ErrorKind::NetworkUnreachable, ErrorKind::HostUnreachable, ErrorKind::TimedOut] {
+            assert_eq!(state_after(&kind.into()), PortState::NoAnswer, "{kind}");
+        }
     }
 }
