@@ -104,6 +104,9 @@ pub struct Cluster {
     pub(crate) weakened: BTreeMap<RangeId, Vec<NodeId>>,
     /// When a queue last removed a learner of each range, by range id.
     pub(crate) abandoned: std::collections::BTreeMap<u64, Nanos>,
+    /// The ranges in which a scanner has found no work, since the last change that could give them some. Most
+    /// simulated time passes at rest, where judging them again would be most of the model's cost.
+    pub(crate) at_rest: Vec<bool>,
 }
 
 impl Cluster {
@@ -146,6 +149,7 @@ impl Cluster {
             bytes_abandoned: 0,
             weakened: BTreeMap::new(),
             abandoned: Default::default(),
+            at_rest: Vec::new(),
             config,
         };
 
@@ -167,8 +171,14 @@ impl Cluster {
     /// Processes all events up to `until` and sets the clock to it. A time in the past has no effect.
     pub fn advance_to(&mut self, until: Timestamp) {
         let until = time::from_timestamp(self.config.base_time, until);
+        // The caller may have changed anything.
+        self.at_rest.clear();
+
         while let Some((at, event)) = self.events.pop_due(until) {
             self.now = self.now.max(at);
+            if !self.is_routine(&event) {
+                self.at_rest.clear();
+            }
             self.handle(event);
         }
         self.now = self.now.max(until);
@@ -292,6 +302,19 @@ impl Cluster {
         !matches!(self.mode, Some(StartMode::MultiReplica))
     }
 
+    /// Returns `true` if the event cannot give the allocator work. A scan that moves a lease, and a first
+    /// heartbeat, end the rest themselves.
+    fn is_routine(&self, event: &Event) -> bool {
+        match *event {
+            Event::Scan { .. } | Event::Status { .. } | Event::PeriodicGossip { .. } => true,
+            Event::Heartbeat { process } => {
+                self.node_run_by(process).is_some_and(|node| self.node_live(node))
+            }
+            Event::Expiry { node, .. } => self.node_live(node),
+            _ => false,
+        }
+    }
+
     fn handle(&mut self, event: Event) {
         match event {
             Event::Join { process } => self.try_join(process),
@@ -366,6 +389,7 @@ impl Cluster {
         self.events.push(self.now + nanos(self.config.timings.heartbeat), Event::Heartbeat { process });
 
         if is_first {
+            self.at_rest.clear();
             self.lapse_leases(node);
         }
         if !was_live {

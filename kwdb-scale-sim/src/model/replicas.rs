@@ -104,6 +104,7 @@ impl Cluster {
             return;
         }
 
+        self.at_rest.clear();
         if let Some(store) = from.and_then(|id| self.store_mut(id)) {
             store.leases = store.leases.saturating_sub(1);
             store.queue.remove(range_index);

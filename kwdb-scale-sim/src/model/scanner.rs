@@ -7,6 +7,7 @@ use std::time::Duration;
 use kwdb_scale_core::topology::{NodeId, StoreId};
 
 use super::cluster::{Cluster, Event};
+use super::pool::StoreStatus;
 use super::state::Scan;
 use super::time::{Nanos, nanos};
 
@@ -60,6 +61,10 @@ impl Cluster {
 
     /// Lets a store take a vacant lease, and queues the range if the store has its lease and work for it.
     fn visit(&mut self, range: usize, store: StoreId) {
+        if self.at_rest.get(range) == Some(&true) {
+            return;
+        }
+
         self.take_lease_if_expired(range, store);
         if self.is_single_replica() {
             return;
@@ -67,10 +72,34 @@ impl Cluster {
 
         // A lease is also vacant if its holder is live, but has restarted since it took the lease.
         self.claim_lapsed_lease(range, store);
-        if self.leaseholder_of(range) == Some(store) && self.should_queue(range, store) {
+        if self.leaseholder_of(range) != Some(store) {
+            return;
+        }
+
+        if self.should_queue(range, store) {
             let priority = self.next_action(range).priority();
             self.enqueue(range, store, priority);
+        } else if self.stays_at_rest(range, store) {
+            self.at_rest.resize(self.ranges.len(), false);
+            if let Some(is_at_rest) = self.at_rest.get_mut(range) {
+                *is_at_rest = true;
+            }
         }
+    }
+
+    /// Returns `true` if time alone gives a range no work. No event marks the moment at which a silent store
+    /// counts as dead, or at which old files are freed.
+    fn stays_at_rest(&self, range: usize, holder: StoreId) -> bool {
+        let Some(range) = self.ranges.get(range) else { return false };
+        let is_available = |store: &StoreId| {
+            self.store_up(*store) && self.status_seen_by(holder, *store) == StoreStatus::Available
+        };
+
+        self.series_files_kept_for == 0
+            && range.change.is_none()
+            && !range.lease_lapsed
+            && !range.is_leaderless()
+            && range.voters.iter().all(is_available)
     }
 
     /// Marks a restarted node's leases as lapsed, since they end with its old epoch. System ranges are in
