@@ -62,31 +62,21 @@ mod tests {
 
     use super::*;
 
-    async fn error_of(script: &str, deadline_seconds: u64) -> PortError {
-        let command = Command::new(["sh", "-c", script]).deadline(Duration::from_secs(deadline_seconds));
+    async fn error_of(script: &str) -> PortError {
+        let command = Command::new(["sh", "-c", script]).deadline(Duration::from_secs(600));
         run_hook(command, &[]).await.unwrap_err()
     }
 
     #[tokio::test]
     async fn the_error_of_a_failed_hook_includes_both_outputs() {
-        let ample_seconds = 600;
-        let both = error_of("echo warning >&2; echo cause; exit 2", ample_seconds).await.to_string();
+        let both = error_of("echo warning >&2; echo cause; exit 2").await.to_string();
         assert!(both.ends_with("exit code 2: stdout: cause; stderr: warning"), "{both}");
     }
 
     #[tokio::test]
     async fn the_error_includes_only_the_end_of_a_long_output() {
-        let ample_seconds = 600;
-        let long = error_of("seq 900000; echo cause; exit 2", ample_seconds).await.to_string();
+        let long = error_of("seq 900000; echo cause; exit 2").await.to_string();
         assert!(long.ends_with("900000\ncause"), "{long}");
         assert!(long.len() < 2 * SHOWN_CHARS, "the beginning of the output is dropped: {long}");
-    }
-
-    #[tokio::test]
-    async fn the_error_of_a_timed_out_hook_includes_its_output() {
-        let deadline_seconds = 3;
-        let late = error_of("echo cause >&2; sleep 600", deadline_seconds).await;
-        assert_eq!(late.kind(), PortErrorKind::Deadline, "{late}");
-        assert!(late.to_string().ends_with("cause"), "{late}");
     }
 }

@@ -9,6 +9,8 @@
 )]
 
 mod contract;
+#[path = "../idle_time/mod.rs"]
+mod idle_time;
 mod journal;
 mod processes;
 mod wait;

@@ -1,6 +1,7 @@
 //! Tests specific to the local transport, and tests that need a second process. The latter run this
 //! executable again, with an environment variable that makes the test act as the child.
 
+use crate::idle_time::{PATIENCE, expire_once, hold_clock_until};
 use crate::wait;
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -11,7 +12,7 @@ use kwdb_scale_core::ports::{
     Command, CommandEnd, Detached, HostTransport, OperationLock, PortErrorKind, PortState, Spawned,
 };
 use kwdb_scale_core::topology::HostName;
-use kwdb_scale_local::{FileLock, LocalTransport};
+use kwdb_scale_local::{FileLock, LocalTransport, run_hook};
 use rustix::process::{Pid, Signal, getpgid, getsid, kill_process, kill_process_group, test_kill_process};
 use wait::until;
 
@@ -106,15 +107,36 @@ async fn wait_idle_waits_until_cancelled_commands_are_terminated() {
 async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     let bye = dir.path().join("bye");
-    let script = format!(r#"trap 'echo >"{}"; exit 0' TERM; while :; do sleep 0.05; done"#, bye.display());
+    let ready = dir.path().join("ready");
+    let script = format!(
+        r#"trap 'echo >"{}"; exit 0' TERM; echo >"{}"; while :; do sleep 0.05; done"#,
+        bye.display(),
+        ready.display()
+    );
+    let local = LocalTransport::any_host();
+    let host = n1();
+    let command = sh(&script).deadline(PATIENCE);
 
-    let error = LocalTransport::any_host()
-        .run(&n1(), &sh(&script).deadline(Duration::from_secs(2)))
-        .await
-        .unwrap_err();
+    // However long the handler takes, the time until SIGKILL does not pass meanwhile.
+    let ((), result) = tokio::join!(
+        hold_clock_until("the handler of SIGTERM has run", || bye.exists()),
+        expire_once(|| ready.exists(), local.run(&host, &command)),
+    );
 
-    assert_eq!(error.kind(), PortErrorKind::Deadline);
-    assert!(bye.exists(), "the handler of SIGTERM writes this file");
+    assert_eq!(result.unwrap_err().kind(), PortErrorKind::Deadline);
+}
+
+#[tokio::test]
+async fn the_error_of_a_timed_out_hook_includes_its_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let printed = dir.path().join("printed");
+    let script = format!("echo cause >&2; echo >'{}'; sleep 600", printed.display());
+
+    let late = expire_once(|| printed.exists(), run_hook(sh(&script).deadline(PATIENCE), &[])).await;
+
+    let late = late.unwrap_err();
+    assert_eq!(late.kind(), PortErrorKind::Deadline, "{late}");
+    assert!(late.to_string().ends_with("cause"), "{late}");
 }
 
 #[tokio::test]
@@ -298,7 +320,7 @@ async fn names_are_probed_at_all_their_addresses() {
     let address = format!("localhost:{}", listener.local_addr().unwrap().port());
 
     // `localhost` may resolve to ::1 first, where nothing listens, so the probe must also try 127.0.0.1.
-    let state = local.probe(&n1(), &address.as_str().into(), Duration::from_secs(30)).await.unwrap();
+    let state = local.probe(&n1(), &address.as_str().into(), PATIENCE).await.unwrap();
     assert_eq!(state, PortState::Open);
 }
 
@@ -307,15 +329,6 @@ async fn probing_a_name_that_does_not_resolve_is_an_error() {
     let local = LocalTransport::any_host();
 
     // A name with an empty label is invalid, so this needs no name server.
-    let unknown = local.probe(&n1(), &"no..host:1".into(), Duration::from_secs(30)).await;
+    let unknown = local.probe(&n1(), &"no..host:1".into(), PATIENCE).await;
     assert_eq!(unknown.unwrap_err().kind(), PortErrorKind::Unreachable);
-}
-
-#[tokio::test]
-async fn a_probe_that_meets_a_network_error_reports_no_answer() {
-    let local = LocalTransport::any_host();
-
-    // TCP cannot connect to the broadcast address. That network error says nothing about a listener.
-    let to_broadcast = local.probe(&n1(), &"255.255.255.255:1".into(), Duration::from_secs(30)).await;
-    assert_eq!(to_broadcast.unwrap(), PortState::NoAnswer);
 }

@@ -1,4 +1,5 @@
 //! Tests against fake servers that are overloaded, disconnect, hang, or are not KWDB at all.
+use crate::idle_time::count_only_idle_time;
 use crate::sim;
 
 use std::collections::VecDeque;
@@ -54,6 +55,7 @@ struct Fake {
 impl Fake {
     /// Starts a server that gives the responses in order, and then repeats the last.
     async fn start(replies: Vec<Reply>) -> Self {
+        count_only_idle_time();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string());
         let connections = Arc::new(AtomicUsize::new(0));

@@ -9,6 +9,8 @@
 )]
 
 mod busy;
+#[path = "../../../kwdb-scale-local/tests/idle_time/mod.rs"]
+mod idle_time;
 mod plain;
 mod prefer;
 mod secure;

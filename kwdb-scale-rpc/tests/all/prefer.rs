@@ -111,7 +111,7 @@ async fn choose_rpc_over_fake_commands(sim: &SimCluster) -> (Chosen, Arc<Command
     (chosen, commands)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
@@ -127,7 +127,7 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     assert!(chosen.queue.is_some(), "only the RPC can enqueue ranges");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_chosen_rpc_decommissions_and_checks_a_running_node_without_commands() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let (chosen, commands) = choose_rpc_over_fake_commands(&sim).await;
@@ -145,7 +145,7 @@ async fn the_chosen_rpc_decommissions_and_checks_a_running_node_without_commands
     assert_eq!(commands.take_calls(), Vec::<&str>::new());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_closed_port_counts_as_a_stopped_node_only_if_its_host_cannot_be_inspected() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let (chosen, commands) = choose_rpc_over_fake_commands(&sim).await;
@@ -166,7 +166,7 @@ async fn a_closed_port_counts_as_a_stopped_node_only_if_its_host_cannot_be_inspe
 
 /// `mark_under_way` and `work_under_way` search hosts for a command that an earlier run has left running.
 /// With the fake commands, that search always fails.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_failed_search_for_leftover_commands_is_an_error_only_if_the_work_names_a_host() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let (chosen, commands) = choose_rpc_over_fake_commands(&sim).await;
@@ -190,7 +190,7 @@ async fn demand_rpc_except_for_marks(sim: &SimCluster) -> (Chosen, Arc<Commands>
     (prefer.demand(&[sim.via(1)], "a test").await.unwrap(), commands)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_description_of_a_demanded_rpc_says_if_marks_run_on_hosts() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
@@ -211,7 +211,7 @@ async fn the_description_of_a_demanded_rpc_says_if_marks_run_on_hosts() {
     assert_eq!(chosen.means.to_string(), text);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn marks_on_hosts_run_as_commands_although_the_rpc_is_chosen() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let (chosen, commands) = demand_rpc_except_for_marks(&sim).await;
@@ -225,7 +225,7 @@ async fn marks_on_hosts_run_as_commands_although_the_rpc_is_chosen() {
     assert_eq!(commands.take_calls(), ["mark"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn only_a_node_under_systemd_is_stopped_by_a_command_when_the_rpc_is_chosen() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let (chosen, commands) = demand_rpc_except_for_marks(&sim).await;
@@ -264,7 +264,7 @@ async fn assert_demand_fails(rpc: Result<AdminRpc, PortError>, gateways: &[Gatew
     assert_eq!(error.kind(), kind, "{}", error.chain());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_rpc_is_unavailable_without_a_gateway_that_listens() {
     let (_port_reservation, closed_port) = refusing_address().unwrap();
     let dead_gateway = vec![gateway(ANY_NODE, &closed_port)];
@@ -276,7 +276,7 @@ async fn the_rpc_is_unavailable_without_a_gateway_that_listens() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_rpc_is_unavailable_with_tls_to_an_insecure_cluster() {
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let certs = tempfile::tempdir().unwrap();
@@ -288,7 +288,7 @@ async fn the_rpc_is_unavailable_with_tls_to_an_insecure_cluster() {
     assert_demand_fails(rpc(), &[sim.via(1)], PortErrorKind::Tls).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_rpc_is_unavailable_for_a_user_without_a_certificate() {
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let certs = tempfile::tempdir().unwrap();

@@ -36,7 +36,7 @@ fn read_file(dir: &Path, file: &str) -> String {
     std::fs::read_to_string(dir.join(file)).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_renewed_client_certificate_is_used_after_a_refusal() {
     let cluster_certs = CLUSTER_CERTS.path();
     let client_certs = certs_of_new_ca(&["127.0.0.1"]);
@@ -87,7 +87,7 @@ async fn assert_no_call_took_effect(via: &Gateway) {
     assert!(status.iter().all(|node| !node.decommissioning && !node.draining), "{status:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_certificates_of_root_and_node_are_accepted() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;
@@ -103,7 +103,7 @@ async fn the_certificates_of_root_and_node_are_accepted() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn certificates_may_be_given_as_text() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;
@@ -116,7 +116,7 @@ async fn certificates_may_be_given_as_text() {
     assert!(rpc(by_text).status(&via, &[NodeId(4)], DEADLINE).await.unwrap().is_some());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_certificate_of_an_ordinary_user_is_denied() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;
@@ -130,7 +130,7 @@ async fn the_certificate_of_an_ordinary_user_is_denied() {
     assert_no_call_took_effect(&via).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_client_certificate_of_another_ca_is_refused() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;
@@ -145,7 +145,7 @@ async fn a_client_certificate_of_another_ca_is_refused() {
     assert_no_call_took_effect(&via).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_client_that_trusts_another_ca_refuses_the_node() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;
@@ -160,7 +160,7 @@ async fn a_client_that_trusts_another_ca_refuses_the_node() {
     assert_no_call_took_effect(&via).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_wrong_or_invalid_server_name_is_refused() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;
@@ -185,7 +185,7 @@ async fn a_wrong_or_invalid_server_name_is_refused() {
     assert_no_call_took_effect(&via).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn plaintext_to_a_secure_node_is_a_tls_error() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;

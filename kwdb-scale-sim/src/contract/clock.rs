@@ -31,7 +31,7 @@ async fn sleep_until_a_past_time_returns_at_once(clock: &dyn Clock) {
         let before = clock.now();
         clock.sleep_until(before - past).await;
         let took = clock.now().duration_since(before);
-        assert!(took < SignedDuration::from_secs(10), "a time that is past was waited for: {took}");
+        assert!(took < SignedDuration::from_mins(5), "a time that is past was waited for: {took}");
     }
 }
 

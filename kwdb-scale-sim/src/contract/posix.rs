@@ -204,9 +204,10 @@ pub async fn deadline_ends_descendants(fixture: &TransportFixture) {
 async fn ends_at_the_deadline(fixture: &TransportFixture, script: &str) {
     let command = Command::new(["sh", "-c", script, "hunter2"]).deadline(Duration::from_secs(3));
     let start = Instant::now();
-    let error = fixture.transport.run(&fixture.host, &command).await.unwrap_err();
+    let running = timeout(TIMEOUT, fixture.transport.run(&fixture.host, &command));
+    let error = running.await.expect("it ends").unwrap_err();
 
-    assert!(start.elapsed() >= Duration::from_secs(3) && start.elapsed() < TIMEOUT, "{:?}", start.elapsed());
+    assert!(start.elapsed() >= command.deadline, "{:?}", start.elapsed());
     assert_kind(&error, PortErrorKind::Deadline);
     assert!(error.to_string().contains("'sh'"), "it names the program: {error}");
     assert!(!error.chain().contains("hunter2"), "it does not show arguments: {}", error.chain());
@@ -219,7 +220,7 @@ async fn ends_at_the_deadline(fixture: &TransportFixture, script: &str) {
 pub async fn dropped_run_ends_the_command(fixture: &TransportFixture) {
     // A child of the command keeps appending to the file `beat` for as long as it lives.
     let script = format!("({}) & wait", fixture.heartbeat_script("beat"));
-    let command = Command::new(["sh", "-c", &script]).deadline(Duration::from_secs(300));
+    let command = Command::new(["sh", "-c", &script]).deadline(2 * TIMEOUT);
     // Once that file exists, `select!` drops the future of `run`.
     tokio::select! {
         ended = fixture.transport.run(&fixture.host, &command) => panic!("it does not end by itself: {ended:?}"),
@@ -233,10 +234,10 @@ pub async fn dropped_run_ends_the_command(fixture: &TransportFixture) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn descendant_that_holds_the_pipes(fixture: &TransportFixture) {
-    let start = Instant::now();
-    // The `sleep` inherits the pipes, so waiting for them to close would take 25 s.
-    let output = fixture.run(&Command::new(["sh", "-c", "sleep 25 & echo said; exit 6"])).await;
-    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
+    // The loop inherits the pipes, so a wait for them to close would hang.
+    let script = format!("({}) & echo said; exit 6", fixture.heartbeat_script("beat"));
+    let command = Command::new(["sh", "-c", &script]).deadline(2 * TIMEOUT);
+    let output = timeout(TIMEOUT, fixture.run(&command)).await.expect("it returns");
     assert_eq!((output.end, output.stdout.as_str()), (CommandEnd::Exit(6), "said\n"));
 }
 
@@ -420,11 +421,7 @@ pub async fn detached_stays(fixture: &TransportFixture) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn dropped_spawn_leaves_it(fixture: &TransportFixture) {
-    let detached = fixture.detached(
-        &["sh", "-c", &script_that_waits_for_stop(fixture)],
-        "log",
-        Duration::from_secs(300),
-    );
+    let detached = fixture.detached(&["sh", "-c", &script_that_waits_for_stop(fixture)], "log", 2 * TIMEOUT);
     // Once the script has written its first line, `select!` drops the future of `spawn`.
     tokio::select! {
         ended = fixture.transport.spawn(&fixture.host, &detached) => panic!("it does not end by itself: {ended:?}"),
@@ -487,8 +484,6 @@ pub async fn probe_no_answer(fixture: &TransportFixture) {
         assert!(queued.len() < 100, "the queue never fills");
     }
 
-    let start = Instant::now();
-    let state = probe(fixture, address.to_string(), Duration::from_millis(500)).await;
-    assert_eq!(state, PortState::NoAnswer);
-    assert!(start.elapsed() < TIMEOUT);
+    let probing = probe(fixture, address.to_string(), Duration::from_millis(500));
+    assert_eq!(timeout(TIMEOUT, probing).await.expect("it ends"), PortState::NoAnswer);
 }

@@ -90,9 +90,10 @@ impl TransportFixture {
     /// Waits until the file `name` stops growing, which shows that the `heartbeat_script` loop has ended.
     pub(super) async fn wait_until_heartbeat_stops(&self, name: &str) {
         wait_until("the process is gone", async || {
-            let before = self.get(name).await.expect("it has beaten");
+            // On a slow host, the loop may be ended before its first beat.
+            let before = self.get(name).await;
             sleep(Duration::from_secs(1)).await;
-            (self.get(name).await.expect("the file stays") == before).then_some(())
+            (self.get(name).await == before).then_some(())
         })
         .await;
     }

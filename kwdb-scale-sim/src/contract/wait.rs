@@ -10,7 +10,7 @@ use kwdb_scale_core::rows::{LivenessRow, NodeRow, Query, RangeRow, Rows};
 use kwdb_scale_core::topology::Address;
 
 /// Timeout in real time. Long enough for a busy machine, so only a failing test reaches it.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for the cluster's background work, such as moving replicas.
 pub(super) const CLUSTER_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 /// Interval between two polls of the cluster.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::start_command::StartCommand;
@@ -15,6 +15,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::wire::{CLIENT_MAGIC, ClientEvent, ClientHello, NodeCerts, ReportedCommand, receive, send};
@@ -25,7 +26,7 @@ use crate::pgwire::{self, Phase, Stream, TLS_HANDSHAKE};
 /// The speed of the model's clock.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// This many simulated seconds per real second. A value that is not positive and finite counts as 1.
+    /// This many simulated seconds per second of tokio's clock. A value that is not positive and finite counts as 1.
     Times(f64),
     /// The clock moves only when the caller advances the model.
     Manual,

@@ -57,7 +57,7 @@ async fn three_nodes_with(config: Config, certs: Option<&Path>) -> ListeningNode
 }
 
 async fn connect(address: &Address) -> Result<Client, tokio_postgres::Error> {
-    let config = format!("host=127.0.0.1 port={} user=root connect_timeout=5", address.port().unwrap());
+    let config = format!("host=127.0.0.1 port={} user=root", address.port().unwrap());
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await?;
     tokio::spawn(connection);
     Ok(client)

@@ -11,8 +11,12 @@ use kwdb_scale_sim::process::{Listeners, Pace, refusing_address};
 use kwdb_scale_sim::{certs, contract::KillNode};
 use kwdb_scale_sql::{Secure, SqlSource};
 
+use crate::idle_time::count_only_idle_time;
+
 /// Runs both suites on four nodes, so that every range keeps its quorum when one node is killed.
 async fn assert_contracts_hold(security: Security, certs: Option<&Path>) {
+    count_only_idle_time();
+
     // Hold the ports while the cluster settles, so that no other test takes one.
     let (held, addresses): (Vec<_>, Vec<_>) = (0..4).map(|_| refusing_address().unwrap()).unzip();
     let (_refusing, nobody) = refusing_address().unwrap();
@@ -52,7 +56,7 @@ async fn assert_contracts_hold(security: Security, certs: Option<&Path>) {
 
 /// The contracts are the tests that every adapter for facts and settings must pass. Here the SQL adapter runs
 /// them against four simulated nodes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn port_contracts_hold_on_an_insecure_cluster() {
     let no_certs_dir = None;
     assert_contracts_hold(Security::Insecure, no_certs_dir).await;
@@ -60,7 +64,7 @@ async fn port_contracts_hold_on_an_insecure_cluster() {
 
 /// The contracts are the tests that every adapter for facts and settings must pass. Here the SQL adapter runs
 /// them over TLS.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn port_contracts_hold_on_a_secure_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let certs_dir = dir.path().join("certs");

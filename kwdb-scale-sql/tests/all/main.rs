@@ -10,6 +10,8 @@
 
 mod contract;
 mod fake;
+#[path = "../../../kwdb-scale-local/tests/idle_time/mod.rs"]
+mod idle_time;
 mod plain;
 #[path = "../postgres/mod.rs"]
 mod postgres;

@@ -229,7 +229,7 @@ mod tests {
         let refused = closed_address().await;
 
         let connecting = connect([silent, refused, silent, good]);
-        let stream = timeout(Duration::from_secs(20), connecting).await.unwrap().unwrap();
+        let stream = timeout(Duration::from_secs(60), connecting).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
     }
 

@@ -261,9 +261,15 @@ mod tests {
         let path = dir.path().join("id");
         write_encrypted_key(&path, "secret");
         let keys = KeyCache::default();
-        let _cached = keys.open(&KeyFile::new(&path).passphrase(Secret::new("secret"))).await.unwrap();
+        let (key, _) = keys.open(&KeyFile::new(&path).passphrase(Secret::new("secret"))).await.unwrap();
 
-        // A key file begins with "-----BEGIN OPENSSH PRIVATE KEY-----".
-        assert!(!format!("{keys:?}").contains("OPENSSH"));
+        let shown = format!("{keys:?}").to_lowercase();
+        let bytes = key.key_data().ed25519().unwrap().private.to_bytes();
+        let decimal = bytes.map(|byte| byte.to_string()).join(", ");
+        let hexadecimal = bytes.map(|byte| format!("{byte:02x}")).concat();
+        let line_of_file = std::fs::read_to_string(&path).unwrap().lines().nth(3).unwrap().to_lowercase();
+        for secret in [&decimal, &hexadecimal, &line_of_file, "\"secret\""] {
+            assert!(!shown.contains(secret), "{shown}");
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! Tests the inspection of a host through a real sshd.
 
+use crate::idle_time::{PATIENCE, count_only_idle_time, without_deadlines};
 use crate::{DEFAULT_CONFIG, sshd};
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
@@ -13,6 +14,7 @@ use kwdb_scale_core::ports::{Clock, NodeLifecycle, PortErrorKind, PortState, Sto
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_ssh::SshTransport;
 use sshd::{Sshd, installed, n1, until, user};
+use tokio::time::Instant;
 
 /// A clock for the operator that runs behind the system clock by the given duration.
 #[derive(Debug)]
@@ -122,7 +124,7 @@ fn assert_facts_describe_the_fake_node(facts: HostFacts) {
 async fn assert_host_tells_open_ports_from_closed_ones(sshd: &Sshd, hosts: &Kwbase<SshTransport>) {
     // The host reaches the port of its own sshd, and finds port 1 closed.
     let to = [Address::new(format!("127.0.0.1:{}", sshd.port)), Address::new("127.0.0.1:1")];
-    let reached = hosts.reach(&n1(), &to, Duration::from_secs(10)).await.unwrap();
+    let reached = hosts.reach(&n1(), &to, PATIENCE).await.unwrap();
     assert_eq!(reached, [Fact::Known(PortState::Open), Fact::Known(PortState::Closed)]);
 }
 
@@ -143,6 +145,7 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(accurate_clock());
 
     sshd.suspend();
+    count_only_idle_time();
     // `reach` probes these eight addresses from the host. The first is open; the others are arbitrary.
     let addresses = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
     let begun = Instant::now();
@@ -158,8 +161,8 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     assert!(error.chain().contains("did not answer"), "{}", error.chain());
     assert_eq!(port_states.unwrap(), vec![Fact::Unknown(error.chain()); addresses.len()]);
 
-    // A later request makes a new attempt.
-    let port_states = hosts.reach(&n1(), &addresses[..1], Duration::from_secs(10)).await.unwrap();
+    // A later request makes a new attempt, for which sshd may take its time.
+    let port_states = without_deadlines(hosts.reach(&n1(), &addresses[..1], PATIENCE)).await.unwrap();
     assert_eq!(port_states, [Fact::Known(PortState::Open)]);
 }
 

@@ -12,6 +12,8 @@ mod commands;
 mod contract;
 mod facts;
 mod hostile;
+#[path = "../../../kwdb-scale-local/tests/idle_time/mod.rs"]
+mod idle_time;
 mod login;
 mod ssh_config;
 #[path = "../sshd/mod.rs"]

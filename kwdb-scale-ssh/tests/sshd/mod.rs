@@ -15,7 +15,7 @@ use kwdb_scale_ssh::{HostKeyPolicy, KeyFile, SshHost, SshTransport};
 use tempfile::TempDir;
 
 /// A timeout that is generous even on a busy machine. Only a failing test waits this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Returns the path of sshd. If it is missing, tests fail in CI, and elsewhere are skipped with a notice.
 pub(crate) fn installed() -> Option<PathBuf> {

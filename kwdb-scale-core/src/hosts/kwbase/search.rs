@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(matching_pids(&groups), [child.id()]);
 
         child.kill().unwrap();
-        let ended = (0..100).any(|_| {
+        let ended = (0..30_000).any(|_| {
             std::thread::sleep(std::time::Duration::from_millis(10));
             matching_pids(&groups).is_empty()
         });

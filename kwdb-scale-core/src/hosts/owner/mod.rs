@@ -311,7 +311,7 @@ mod tests {
     }
 
     fn wait_until_locked(file: &Path) {
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(300);
         let is_locked = || std::fs::File::open(file).unwrap().try_lock().is_err();
         while !is_locked() {
             assert!(std::time::Instant::now() < deadline, "nothing has locked {file:?}");

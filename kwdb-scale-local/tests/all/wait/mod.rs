@@ -3,8 +3,7 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Longer than anything takes on a busy machine; only a failure waits for so long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+use crate::idle_time::PATIENCE;
 
 /// Asks again until there is an answer.
 pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {

@@ -9,7 +9,7 @@ use kwdb_scale_sim::process::{Pace, refusing_address};
 use super::facts;
 use crate::sim::{DEADLINE, SimCluster, fails, insecure};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_rpc_client_meets_the_decommission_contract() {
     let sim = SimCluster::plain(5, Pace::Times(100.0)).await;
     let (_port_reservation, closed_port) = refusing_address().unwrap();
@@ -24,7 +24,7 @@ async fn the_rpc_client_meets_the_decommission_contract() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_single_replica_cluster_refuses_decommission_and_recommission_but_not_status() {
     let no_certs = None;
     let table_ranges = 0;

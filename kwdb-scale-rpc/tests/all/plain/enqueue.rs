@@ -1,11 +1,12 @@
 //! The effects and the errors of `EnqueueRange`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{DecommissionControl, PortErrorKind, ReplicateQueue};
 use kwdb_scale_core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale_rpc::{EnqueueErrorKind, EnqueueRange, Enqueued};
 use kwdb_scale_sim::process::Pace;
+use tokio::time::Instant;
 
 use super::{enqueue_on_every_node, job_for_every_node, move_replicas_off, ranges_on};
 use crate::sim::{DEADLINE, SimCluster, fails, insecure};
@@ -217,7 +218,7 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
 
 /// Two calls nudge the same range at once. Both try to remove its replica from the marked node 4, whose store
 /// is s14. The later call no longer finds that replica.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
     let sim = SimCluster::plain(4, Pace::Times(0.5)).await;
     let rpc = insecure();

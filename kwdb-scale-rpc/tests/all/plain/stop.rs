@@ -1,13 +1,14 @@
 //! The drain and the shutdown of a node.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{DecommissionControl, NodeLifecycle, PortErrorKind, ProcessState, StopNode};
 use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_rpc::RpcStop;
 use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::process::Pace;
+use tokio::time::Instant;
 
 use super::move_replicas_off;
 use crate::sim::{DEADLINE, SimCluster, fails, insecure};

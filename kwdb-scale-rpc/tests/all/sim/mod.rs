@@ -11,6 +11,8 @@ use kwdb_scale_rpc::AdminRpc;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security, Shared, TableSpec};
 use kwdb_scale_sim::process::{Listeners, Pace, refusing_address};
 
+use crate::idle_time::count_only_idle_time;
+
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 pub(crate) struct SimCluster {
@@ -39,6 +41,8 @@ impl SimCluster {
         certs: Option<&Path>,
         ranges: u32,
     ) -> Self {
+        count_only_idle_time();
+
         let security = certs.map_or(Security::Insecure, |_| Security::Ca("its authority".to_owned()));
         // Hold the ports while the cluster settles, so that no other test takes one.
         let (held, addresses): (Vec<_>, Vec<_>) = (0..nodes).map(|_| refusing_address().unwrap()).unzip();
@@ -96,6 +100,7 @@ pub(crate) fn insecure() -> AdminRpc {
 
 /// Returns a client for nodes that do not respond.
 pub(crate) fn with_short_timeouts() -> AdminRpc {
+    count_only_idle_time();
     let short = Duration::from_millis(400);
     AdminRpc::builder().connect_timeout(short).startup_timeout(short).build().unwrap()
 }

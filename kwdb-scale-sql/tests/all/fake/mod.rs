@@ -13,6 +13,8 @@ use kwdb_scale_core::topology::Address;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::idle_time::count_only_idle_time;
+
 /// Log of the messages that a node received, one line each.
 pub type Heard = Arc<Mutex<Vec<String>>>;
 
@@ -29,6 +31,7 @@ impl Fake {
         F: Future<Output = std::io::Result<()>> + Send + 'static,
         B: Fn(usize, TcpStream, Heard) -> F + Send + 'static,
     {
+        count_only_idle_time();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string());
         let heard = Heard::default();
@@ -53,7 +56,7 @@ impl Fake {
         self.heard.lock().unwrap().clone()
     }
 
-    /// Waits until `line` is in the log. Panics after five seconds.
+    /// Waits until `line` is in the log. Panics after five idle seconds.
     pub async fn wait_for(&self, line: &str) {
         for _ in 0..500 {
             if self.heard().iter().any(|l| l == line) {

@@ -84,9 +84,9 @@ async fn an_idle_connection_is_closed() {
     let connections_after_pause = async |idle_seconds| {
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
 
-        tokio::time::pause();
-        tokio::time::sleep(Duration::from_secs(idle_seconds)).await;
-        tokio::time::resume();
+        for _ in 0..idle_seconds {
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
 
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
         node.connections()

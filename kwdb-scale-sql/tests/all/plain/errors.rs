@@ -186,10 +186,11 @@ async fn a_closed_port_or_unknown_host_is_reported_as_unreachable() {
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
     assert!(e.to_string().contains("refused"), "{e}");
 
-    let address = Address::new("name.invalid:26257");
+    // A name with an empty label is invalid, so no name server is asked.
+    let address = Address::new("no..host:26257");
     let e = source(&address).fetch(&address, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
-    assert!(e.to_string().contains("'name.invalid' cannot be resolved"), "{e}");
+    assert!(e.to_string().contains("'no..host' cannot be resolved"), "{e}");
 }
 
 #[tokio::test]

@@ -1,11 +1,12 @@
 //! Tests queries that may go to any of several gateways.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_sql::SqlSource;
+use tokio::time::Instant;
 
 use super::{healthy_node, node_that_rejects_logins, source};
 use crate::fake::{Fake, closed_port};

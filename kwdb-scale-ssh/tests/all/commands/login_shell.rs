@@ -6,9 +6,11 @@ use std::time::Duration;
 use kwdb_scale_core::ports::{CommandEnd, HostTransport, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_ssh::{Answer, SshTransport};
+use tokio::time::timeout;
 
 use super::{NO_ANSWERS, command};
 use crate::DEFAULT_CONFIG;
+use crate::idle_time::{PATIENCE, expire_once};
 use crate::sshd::{Sshd, has_terminals, installed, n1};
 
 #[tokio::test]
@@ -107,20 +109,27 @@ async fn assert_expired_password_is_reported_at_once(program: &Path) {
                    echo 'You must change your password now and login again!'; \
                    printf 'Current password: '; read -r x";
     let sshd = Sshd::start(program, expired);
-    let started = std::time::Instant::now();
+    let ssh = sshd.transport();
+    let patient = command("true").deadline(2 * PATIENCE);
 
-    let error = sshd.transport().run_on_terminal(&n1(), &command("true"), NO_ANSWERS).await.unwrap_err();
+    let ended = timeout(PATIENCE, ssh.run_on_terminal(&n1(), &patient, NO_ANSWERS)).await;
+
+    let error = ended.expect("the call must not wait for its deadline").unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(error.to_string().contains("password of the login has expired"), "{error}");
-    assert!(started.elapsed() < Duration::from_secs(20), "the call must not wait for its deadline");
 }
 
 /// After any other prompt the command may still start, so the call waits.
 async fn assert_other_prompt_is_quoted_at_the_deadline(program: &Path) {
-    let asks = r#"ForceCommand echo Welcome; printf 'Which site? '; read -r x; eval "$SSH_ORIGINAL_COMMAND""#;
+    // The sleep lets sshd pass the prompt on.
+    let asks = r#"ForceCommand echo Welcome; printf 'Which site? '; sleep 1; echo >~/asked; read -r x; eval "$SSH_ORIGINAL_COMMAND""#;
     let sshd = Sshd::start(program, asks);
-    let waits = command("true").deadline(Duration::from_secs(3));
-    let error = sshd.transport().run_on_terminal(&n1(), &waits, NO_ANSWERS).await.unwrap_err();
+    let ssh = sshd.transport();
+    let waits = command("true").deadline(PATIENCE);
+    let has_asked = || sshd.path("asked").exists();
+
+    let error = expire_once(has_asked, ssh.run_on_terminal(&n1(), &waits, NO_ANSWERS)).await.unwrap_err();
+
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
     assert!(
         error.to_string().contains("no evidence that it started; the host printed 'Which site?'"),

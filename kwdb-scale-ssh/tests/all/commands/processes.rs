@@ -7,6 +7,7 @@ use kwdb_scale_ssh::SshTransport;
 
 use super::{command, detached, is_alive, read_if_complete};
 use crate::DEFAULT_CONFIG;
+use crate::idle_time::{PATIENCE, expire_once};
 use crate::sshd::{Sshd, installed, n1, sh, until};
 
 #[tokio::test]
@@ -15,11 +16,15 @@ async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let bye = sshd.path("bye");
-    let script =
-        format!(r#"trap 'echo bye >"{}"; exit 0' TERM; while :; do sleep 0.05; done"#, bye.display());
+    let ready = sshd.path("ready");
+    let script = format!(
+        r#"trap 'echo bye >"{}"; exit 0' TERM; echo >"{}"; while :; do sleep 0.05; done"#,
+        bye.display(),
+        ready.display()
+    );
+    let command = command(&script).deadline(PATIENCE);
 
-    let error =
-        sshd.transport().run(&n1(), &command(&script).deadline(Duration::from_secs(2))).await.unwrap_err();
+    let error = expire_once(|| ready.exists(), sshd.transport().run(&n1(), &command)).await.unwrap_err();
 
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
     assert!(error.to_string().contains("process group was terminated"), "{error}");

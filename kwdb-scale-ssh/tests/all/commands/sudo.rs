@@ -1,13 +1,12 @@
 //! Tests commands and transfers through sudo.
 
-use std::time::Duration;
-
 use kwdb_scale_core::ports::{CommandEnd, HostTransport, PortErrorKind, Spawned};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_ssh::{Answer, HostKeyPolicy, KeyFile, Privilege, SshHost, SshTransport};
 
 use super::{AS_ROOT, NO_ANSWERS, command, detached, is_alive, read_if_complete, sudo, sudo_with_password};
-use crate::sshd::{self, PATIENCE, Sshd, can_run, installed, n1, sh, transport, until};
+use crate::idle_time::{PATIENCE, expire_once};
+use crate::sshd::{self, Sshd, can_run, installed, n1, sh, transport, until};
 use crate::{DEFAULT_CONFIG, NO_PASSPHRASE};
 
 /// A fake sudo, which needs neither the real one nor changes to its configuration. It checks its arguments,
@@ -82,7 +81,7 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
         assert_uploaded_file_can_be_downloaded(&sshd, &ssh).await;
         assert_detached_command_reports_its_exit_code(&sshd, &ssh).await;
         assert_command_on_a_terminal_runs_as(user, &ssh, &privilege).await;
-        assert_overdue_command_is_terminated(&ssh).await;
+        assert_command_is_terminated_at_its_deadline(&sshd, &ssh).await;
     }
 }
 
@@ -114,11 +113,6 @@ async fn assert_command_on_a_terminal_runs_as(user: &str, ssh: &SshTransport, pr
     let output = ssh.run_on_terminal(&n1(), &asks, answers).await.unwrap();
     let expected = format!("{user}\nMore: got of it\n");
     assert_eq!(output.stdout, expected, "on a terminal: {privilege:?}");
-}
-
-async fn assert_overdue_command_is_terminated(ssh: &SshTransport) {
-    let error = ssh.run(&n1(), &command("sleep 300").deadline(Duration::from_secs(1))).await.unwrap_err();
-    assert!(error.to_string().contains("process group was terminated"), "{error}");
 }
 
 #[tokio::test]
@@ -221,10 +215,15 @@ async fn assert_death_by_a_signal_is_reported(ssh: &SshTransport) {
 async fn assert_command_is_terminated_at_its_deadline(sshd: &Sshd, ssh: &SshTransport) {
     let file = sshd.path("pid");
     let text = format!("echo $$ >'{}'; exec sleep 300", file.display());
-    let error = ssh.run(&n1(), &command(&text).deadline(Duration::from_secs(2))).await.unwrap_err();
+    let command = command(&text).deadline(PATIENCE);
+    let has_begun = || read_if_complete(&file).is_some();
+
+    let error = expire_once(has_begun, ssh.run(&n1(), &command)).await.unwrap_err();
+
     assert!(error.to_string().contains("process group was terminated"), "{error}");
     let pid = read_if_complete(&file).unwrap().trim().parse().unwrap();
     until("it is gone", async || (!is_alive(pid)).then_some(())).await;
+    std::fs::remove_file(file).unwrap();
 }
 
 #[tokio::test]

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, Detached, HostTransport, PortError, PortErrorKind, PortState};
 use kwdb_scale_ssh::{SshLimits, SshTransport};
+use tokio::time::{Instant, timeout};
 
 use super::server::{Behaviour, Host, Server};
 use super::{NORMAL_OUTPUT, PATIENCE, assert_prog_fails, n1, run_prog};
@@ -108,9 +109,7 @@ async fn assert_fails_with_input(transport: &SshTransport, stdin: Vec<u8>, deadl
     transport.connect(&n1()).await.unwrap();
     let mut command = Command::new(["prog"]).deadline(deadline);
     command.stdin = Some(stdin);
-    let start = Instant::now();
-    let error = transport.run(&n1(), &command).await.unwrap_err();
-    assert!(start.elapsed() < PATIENCE, "it failed only after {:?}", start.elapsed());
+    let error = timeout(PATIENCE, transport.run(&n1(), &command)).await.expect("it ends").unwrap_err();
     assert!(error.kind().may_have_been_done(), "{}", error.chain());
     error
 }

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, HostTransport, PortErrorKind};
 use kwdb_scale_core::topology::HostName;
@@ -15,7 +15,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::server::{Behaviour, Host, Server};
-use super::{NORMAL_OUTPUT, PATIENCE, assert_prog_fails, n1, run_prog, transport};
+use super::{NORMAL_OUTPUT, assert_prog_fails, n1, run_prog, transport};
+use crate::idle_time::count_only_idle_time;
 
 /// Makes the server's host key valid for all host names that match `pattern`, and for no others.
 fn trust_server_as(server: &Server, pattern: &str) {
@@ -24,7 +25,7 @@ fn trust_server_as(server: &Server, pattern: &str) {
     std::fs::write(server.path("known_hosts"), format!("{pattern} {key}")).unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn concurrent_handshakes_are_limited_across_hosts() {
     let mut host = Host::new(Behaviour::Normal);
     // Each login waits at this closed gate. `logins` counts those in progress, and their maximum.
@@ -49,12 +50,10 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
         })
         .collect();
 
-    // The server holds all handshakes until as many are waiting as the limit allows.
-    let start = Instant::now();
-    while logins.now.load(Ordering::SeqCst) < limits.handshakes {
-        assert!(start.elapsed() < PATIENCE);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    // This is idle time, so every handshake that is allowed to begin reaches the gate.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(logins.now.load(Ordering::SeqCst), limits.handshakes);
+
     let enough_for_all = 1000;
     gate.add_permits(enough_for_all);
     for run in runs {
@@ -119,6 +118,8 @@ where
 
 #[tokio::test]
 async fn a_non_ssh_server_is_reported_without_retries() {
+    count_only_idle_time();
+
     // The error quotes the server's first line without its control characters.
     for (reply, shown) in [
         ("HTTP/1.1 400 Bad \u{1b}[2JRequest\r\nConnection: close\r\n\r\n", "'HTTP/1.1 400 Bad [2JRequest'"),

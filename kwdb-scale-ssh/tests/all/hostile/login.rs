@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{HostTransport, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
@@ -240,7 +240,7 @@ async fn a_slow_password_check_hints_at_expiry_only_if_it_fails() {
     let wrong_password = "slow hunter2";
     let less_than_the_connect_timeout = Duration::from_secs(18);
 
-    let start = Instant::now();
+    let start = tokio::time::Instant::now();
     let (right, wrong) = tokio::join!(login(right_password), login(wrong_password));
     assert!(
         start.elapsed() < less_than_the_connect_timeout,

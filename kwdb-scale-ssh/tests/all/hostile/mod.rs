@@ -6,13 +6,14 @@ mod handshake;
 mod login;
 mod server;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, HostTransport, PortError, PortErrorKind};
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_ssh::{SshHost, SshLimits, SshTransport};
+use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::idle_time::PATIENCE;
 
 /// The fake server's output for a command that succeeds.
 const NORMAL_OUTPUT: &str = "output";
@@ -37,9 +38,7 @@ async fn run_prog(transport: &SshTransport) -> Result<String, PortError> {
 /// Asserts that a command fails in time with `kind`, without showing its secret argument. Returns the error's
 /// text.
 async fn assert_prog_fails(transport: &SshTransport, kind: PortErrorKind) -> String {
-    let start = Instant::now();
-    let error = run_prog(transport).await.unwrap_err();
-    assert!(start.elapsed() < PATIENCE, "it failed only after {:?}", start.elapsed());
+    let error = timeout(PATIENCE, run_prog(transport)).await.expect("it ends").unwrap_err();
     assert_eq!(error.kind(), kind, "{}", error.chain());
     let text = error.chain();
     assert!(!text.contains("hunter2"), "no argument is shown: {text}");

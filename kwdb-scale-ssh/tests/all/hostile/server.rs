@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::transport;
+use crate::idle_time::count_only_idle_time;
 
 /// A prompt with control characters and excess length, which errors must sanitize.
 const NEW_PASSWORD: &str = concat!(
@@ -135,6 +136,7 @@ impl Server {
     /// Starts a server that presents the n-th host key to the n-th connection, and the last key to all later
     /// ones.
     pub(super) async fn with_keys(host: Host, keys: Vec<PrivateKey>) -> Self {
+        count_only_idle_time();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let dir = tempfile::tempdir().unwrap();
