@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kwdb_scale_sim::lab::{Lab, LabHost};
 
 use super::judge::Voters;
-use super::{POLL, SPEED, running_hosts};
+use super::{LONGEST, POLL, SPEED, running_hosts};
 use crate::netns;
 use crate::support::{Case, TestLab};
 
@@ -75,9 +75,12 @@ impl Cut {
     fn judge_for(&self, lab: &TestLab<'_>, length: Duration, has_lost_node: bool) {
         let began = Instant::now();
         let mut voters = Voters::default();
-        while began.elapsed() < length {
+        // A slow machine may need more than the length of a short cut for one sample.
+        let length_for =
+            |voters: &Voters| if voters.has_sample() || has_lost_node { length } else { LONGEST };
+        while began.elapsed() < length_for(&voters) {
             if let Some(gateway) = running_hosts(&lab.inside("")).iter().find(|host| !self.involves(host)) {
-                voters.sample(lab, &gateway.sql_address, began.elapsed());
+                voters.sample(lab, gateway, began.elapsed());
             }
             std::thread::sleep(POLL);
         }
@@ -94,7 +97,7 @@ impl Cut {
         match self {
             Self::Isolate(victim) => victim == name,
             Self::OneWay { from, to } => from == name || to == name,
-            Self::Operator => true,
+            Self::Operator => false,
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Judges a cluster by the rows of its own tables, without our observation or checks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fmt};
 
 use async_trait::async_trait;
 use kwdb_scale::Cluster;
@@ -16,8 +17,11 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, HostName, RangeId};
+use kwdb_scale_sim::lab::LabHost;
+use kwdb_scale_sql::SqlSource;
 
 use super::running_hosts;
+use crate::netns;
 use crate::support::{TestLab, run};
 
 /// Time after a cut by which the members have noticed it, and the guard's recommission has taken effect.
@@ -68,12 +72,15 @@ fn fetch(lab: &TestLab<'_>, query: &Query) -> Result<Rows, PortError> {
     })
 }
 
+/// The number of voters of each range, and of those whose liveness is unexpired.
+type VoterCounts = BTreeMap<RangeId, (usize, usize)>;
+
 /// Samples of the live voters of every range during a cut.
 #[derive(Debug, Default)]
 pub(super) struct Voters {
     samples: usize,
-    /// The number of voters and of live voters that each range had in the last sample.
-    counts: BTreeMap<RangeId, (usize, usize)>,
+    /// As of the last sample.
+    counts: VoterCounts,
     without_quorum: BTreeSet<RangeId>,
     /// The ranges that have shrunk from five voters to fewer than three live ones, with the time of the
     /// sample before.
@@ -84,9 +91,12 @@ pub(super) struct Voters {
 
 impl Voters {
     /// Takes a sample at a time since the cut. Skips it if the cluster does not answer in time.
-    pub(super) fn sample(&mut self, lab: &TestLab<'_>, gateway: &Address, at: Duration) {
-        let reading = async { tokio::time::timeout(SAMPLE_DEADLINE, count_voters(lab, gateway)).await };
-        let Ok(Ok(counts)) = run(reading) else { return };
+    pub(super) fn sample(&mut self, lab: &TestLab<'_>, gateway: &LabHost, at: Duration) {
+        // The gateway's own host asks it, because this process is cut off whenever the operator is.
+        let program = share_this_program_with_hosts(lab);
+        let command = [program, "--count-voters", gateway.sql_address.as_str()];
+        let printed = netns::on(lab, gateway.name.as_str(), &command).concat();
+        let Some(counts): Option<VoterCounts> = serde_json::from_str(&printed).unwrap() else { return };
 
         for (range, &(voters, live)) in &counts {
             if live * 2 <= voters {
@@ -107,7 +117,12 @@ impl Voters {
         self.samples += 1;
     }
 
+    pub(super) fn has_sample(&self) -> bool {
+        self.samples > 0
+    }
+
     pub(super) fn assert_safe(&self) {
+        assert!(self.has_sample(), "no member has answered during the cut");
         assert!(self.without_quorum.is_empty(), "ranges have lost their quorum: {:?}", self.without_quorum);
         let is_late = self.weakened.values().any(|at| *at > GUARDED_AFTER);
         assert!(!is_late, "ranges kept dropping live replicas: {:?}", self.weakened);
@@ -126,12 +141,26 @@ impl fmt::Display for Voters {
     }
 }
 
-/// Returns the number of voters of each range, and of those whose liveness is unexpired.
-async fn count_voters(
-    lab: &TestLab<'_>,
-    gateway: &Address,
-) -> Result<BTreeMap<RangeId, (usize, usize)>, PortError> {
-    let facts = Cluster::open(lab.cluster_file()).await.unwrap().ports().facts;
+/// Returns the program's path on the hosts, whose private directories may hide the original.
+fn share_this_program_with_hosts(lab: &TestLab<'_>) -> &'static str {
+    let copy = lab.inside("hub/judge");
+    if !copy.exists() {
+        // A file that this process had open for writing might still be busy when it is run.
+        let copying = Command::new("cp").arg(env::current_exe().unwrap()).arg(copy).status();
+        assert!(copying.unwrap().success());
+    }
+    "/run/kwdb-lab/judge"
+}
+
+/// Prints a sample as JSON, or `null` if the gateway does not answer in time.
+pub(crate) async fn print_voters(gateway: &Address) {
+    let counts = tokio::time::timeout(SAMPLE_DEADLINE, count_voters(gateway)).await;
+    let counts = counts.ok().and_then(Result::ok);
+    println!("{}", serde_json::to_string(&counts).unwrap());
+}
+
+async fn count_voters(gateway: &Address) -> Result<VoterCounts, PortError> {
+    let facts = SqlSource::builder([gateway.clone()]).build()?;
     let Rows::Stores(stores) = facts.fetch(gateway, &Query::Stores).await?.rows else { unreachable!() };
     let Rows::Ranges(ranges) = facts.fetch(gateway, &Query::Ranges).await?.rows else { unreachable!() };
     let answer = facts.fetch(gateway, &Query::Liveness).await?;

@@ -6,7 +6,7 @@
 
 mod clients;
 mod cut;
-mod judge;
+pub(crate) mod judge;
 pub(crate) mod operator;
 #[allow(dead_code, reason = "shared with the sequences")]
 #[path = "../../../../kwdb-scale/tests/sequences/random.rs"]
