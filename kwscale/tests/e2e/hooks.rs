@@ -53,7 +53,6 @@ pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
 [hooks]
 leaving = {hook}
 removed = {hook}
-deadline = "3s"
 "#
     );
     lab.rewrite(|text| text + &hooks);
@@ -105,7 +104,8 @@ fn failing_hook_stops_the_operation(lab: &TestLab<'_>, plan: &str) {
 
 fn hook_blocks_until_its_deadline_and_then_until_a_kill(case: &Case, lab: &TestLab<'_>) {
     fs::write(lab.inside("mode"), "block").unwrap();
-    lab.kwscale(&["resume", "--yes"]).exit(STOPPED).says(&["deadline of 3s"]);
+    let impatient = lab.edited("impatient.toml", |text| text + "deadline = \"3s\"\n");
+    lab.kwscale_with(&impatient, &["resume", "--yes"]).exit(STOPPED).says(&["deadline of 3s"]);
 
     let running = lab.start(&["resume", "--yes"]);
     case.until("the hook runs again, after its failure and its timeout", 10, || {

@@ -299,7 +299,7 @@ const SLOW: &[Entry] = &[
         streams::enabled_stream_blocks_scale_in_unless_ignored,
         "its stream has no tables",
     ),
-    both("status_fails_quickly_without_a_quorum", init::status_fails_quickly_without_a_quorum),
+    both("status_fails_without_a_quorum", init::status_fails_without_a_quorum),
     both("deploy_sh_adds_and_removes_two_nodes", |_| run(deploy::kwscale::adds_and_removes_two_nodes())),
     sim_only(
         "netns_certificates_kill_in_any_phase_leaves_no_files_after_resume_or_undo",
@@ -603,6 +603,12 @@ fn main() -> ExitCode {
         && flag == "--operator"
     {
         run(faults::operator::main(file, task));
+        return ExitCode::SUCCESS;
+    }
+    if let [_, flag, gateway] = &env::args().collect::<Vec<_>>()[..]
+        && flag == "--count-voters"
+    {
+        run(faults::judge::print_voters(&gateway.as_str().into()));
         return ExitCode::SUCCESS;
     }
     if let [_, flag, file] = &env::args().collect::<Vec<_>>()[..]

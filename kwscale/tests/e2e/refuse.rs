@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
@@ -142,6 +142,8 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
 pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
 
+    let rival_plan = lab.path("rival.json");
+    lab.kwscale(&["plan", "scale-in", "4", "-o", &rival_plan, "--wait-healthy", "90s"]).exit(0);
     kill_scale_in_while_redistribution_is_off(case, &lab);
 
     // The kill may come before or after node 5 is marked as decommissioning. If after, `recommission` must
@@ -152,20 +154,13 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
         kill_scale_in_while_redistribution_is_off(case, &lab);
     }
 
-    no_other_operation_starts_while_the_setting_is_changed(&lab);
+    // No other operation starts while the setting is changed.
+    lab.kwscale(&["apply", &rival_plan, "--yes"]).exit(REFUSED).says(&[REDISTRIBUTION, "--undo"]);
 
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["undone"]);
     assert!(!is_redistribution_off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
 
     damaged_journal_prevents_a_resume_but_not_a_recommission(case, &lab);
-}
-
-fn no_other_operation_starts_while_the_setting_is_changed(lab: &TestLab<'_>) {
-    // Depending on the moment of the kill, the plan may be refused already.
-    let other = lab.path("other.json");
-    if lab.kwscale(&["plan", "scale-in", "4", "-o", &other]).code == Some(0) {
-        lab.kwscale(&["apply", &other, "--yes"]).exit(REFUSED).says(&[REDISTRIBUTION, "--undo"]);
-    }
 }
 
 fn damaged_journal_prevents_a_resume_but_not_a_recommission(case: &Case, lab: &TestLab<'_>) {
@@ -390,9 +385,7 @@ deadline = "3s""#;
     let file = lab.edited("mute.toml", |text| {
         with_only_seeds(&text, &[&address.to_string()]).replace("[sql]", short_timeouts)
     });
-    let begun = Instant::now();
-    lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&[&address.to_string()]);
-    assert!(begun.elapsed().as_secs() < 15, "it took {:?}", begun.elapsed());
+    lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&[&address.to_string(), "within 3 s"]);
 }
 
 pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {

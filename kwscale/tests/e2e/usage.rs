@@ -140,12 +140,10 @@ fn invalid_lab_arguments_are_rejected(case: &Case, home: &Home) {
         .exit(USAGE)
         .says(&["no-kwbase"]);
 
-    // These fail at once, without waiting for a cluster that cannot start.
-    let begun = std::time::Instant::now();
+    // A wait for a cluster that cannot start would end with another exit code.
     let other = case.kwscale(&["lab", "up", "--dir", &dir, "--nodes", "3", "--kwbase", "/bin/true"]);
     other.exit(USAGE).says(&["/true is no kwbase"]);
     case.kwscale(&["lab", "up", "--dir", &dir, "--nodes", "2"]).exit(USAGE).says(&["2 nodes", "3 or more"]);
-    assert!(begun.elapsed().as_secs() < 30);
     assert!(!Path::new(&dir).exists());
 }
 

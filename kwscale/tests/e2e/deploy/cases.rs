@@ -137,9 +137,8 @@ async fn mark_ignores_stale_progress_and_does_not_wait_for_the_script(bench: &Be
     let stale_progress = bench.standins["d1"].install_dir.join("decommission_progress");
     fs::write(&stale_progress, "0\n").unwrap();
 
-    let begun = Instant::now();
     let marked = bench.deploy.mark(&bench.via(), &[D1_NODE], DEADLINE).await.unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(20), "the loop kept the caller for {:?}", begun.elapsed());
+    assert!(!bench.processes("decommission").is_empty(), "the loop must still run");
     assert!(marked[0].decommissioning && marked[0].node == D1_NODE, "{marked:?}");
     assert_eq!(decommissioning_nodes(bench).await, [D1_NODE], "no other node may be marked");
 
@@ -149,7 +148,7 @@ async fn mark_ignores_stale_progress_and_does_not_wait_for_the_script(bench: &Be
 
 /// The script's loop is only sent a signal, and a subshell that it has just started ends with its command.
 async fn assert_decommission_loop_ends(bench: &Bench) {
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + DEADLINE;
     while !bench.processes("decommission").is_empty() && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
