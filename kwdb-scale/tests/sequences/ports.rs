@@ -61,8 +61,15 @@ pub(crate) struct LapsingLock(pub(crate) Arc<dyn OperationLock>);
 #[async_trait]
 impl OperationLock for LapsingLock {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        let inner = self.0.acquire(label).await?;
-        Ok(Box::new(LapsingGuard { inner, leases: AtomicU32::new(1) }))
+        self.0.acquire(label).await.map(LapsingGuard::around)
+    }
+
+    async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.0.acquire_for_repair(label).await.map(LapsingGuard::around)
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        self.0.holder().await
     }
 }
 
@@ -73,19 +80,37 @@ struct LapsingGuard {
     leases: AtomicU32,
 }
 
+impl LapsingGuard {
+    fn around(inner: Box<dyn LockGuard>) -> Box<dyn LockGuard> {
+        Box::new(Self { inner, leases: AtomicU32::new(1) })
+    }
+}
+
 #[async_trait]
 impl LockGuard for LapsingGuard {
     fn held_until(&self) -> Option<Timestamp> {
-        None
+        self.inner.held_until()
     }
 
-    async fn extend(&self, _length: Duration) -> Result<(), PortError> {
+    async fn extend(&self, length: Duration) -> Result<(), PortError> {
         self.leases.fetch_add(1, Ordering::Relaxed);
-        Ok(())
+        match self.inner.extend(length).await {
+            // A lock without a lease lapses too.
+            Err(error) if error.kind() == PortErrorKind::Unsupported => Ok(()),
+            extended => extended,
+        }
+    }
+
+    fn shorten(&self) {
+        self.inner.shorten();
     }
 
     fn lapses(&self) -> Result<u32, PortError> {
         Ok(self.inner.lapses()? + self.leases.load(Ordering::Relaxed) / 3)
+    }
+
+    async fn release(&self) -> Result<(), PortError> {
+        self.inner.release().await
     }
 }
 
@@ -208,7 +233,9 @@ impl DecommissionControl for Watched {
 
     async fn mark_gone(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.before_mark(nodes);
-        self.probe.call(Call::Marks, self.inner.control.mark_gone(via, nodes, deadline)).await
+        let marking =
+            self.inner.control.mark_gone(via, nodes, deadline).inspect_ok(|_| self.probe.after_mark(nodes));
+        self.probe.call(Call::Marks, marking).await
     }
 
     async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
