@@ -1,7 +1,8 @@
 //! Stores the journals and the lock of a cluster in SQLite instead of files.
 //!
-//! `cargo run --example journals_in_sqlite` runs the contract suites, removes a node from a simulated
-//! cluster, and lists the journals. To share a cluster between machines, use `PostgresStore` instead.
+//! `cargo run --example journals_in_sqlite --features sqlite` runs the contract suites, removes a node from
+//! a simulated cluster, and lists the journals. To share a cluster between machines, use `PostgresStore`
+//! instead.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
