@@ -1,4 +1,5 @@
-//! The configuration of every property test. Other crates link to this file.
+//! How many cases a property test or a sweep tries. Other crates link to this file.
+#![allow(dead_code, reason = "every test program uses its part")]
 
 use std::env;
 
@@ -7,19 +8,32 @@ use proptest::test_runner::{Config, RngSeed};
 const SEED: &str = "PROPTEST_RNG_SEED";
 const CASES_FACTOR: &str = "KWDB_SCALE_CASES_FACTOR";
 
-/// Returns a configuration that tries the same cases in every run.
+/// The quick tier tries one in so many cases.
+const QUICK_STRIDE: u32 = 4;
+
+/// Returns all `points` in the full tier, and a few of them in the quick one, beginning with the first.
+pub(crate) fn sweep<T>(points: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    points.into_iter().step_by(stride() as usize)
+}
+
+/// Returns a configuration that tries the same cases in every run: `cases` of them in the full tier.
 ///
 /// `PROPTEST_RNG_SEED` chooses other cases, and `KWDB_SCALE_CASES_FACTOR` multiplies their number.
 pub(crate) fn config(cases: u32) -> Config {
     let defaults = Config::default();
     let factor = cases_factor();
     Config {
-        cases: cases * factor,
+        cases: (cases * factor).div_ceil(stride()),
         max_global_rejects: defaults.max_global_rejects * factor,
         rng_seed: RngSeed::Fixed(seed()),
         failure_persistence: None,
         ..defaults
     }
+}
+
+fn stride() -> u32 {
+    let is_full_tier = env::args().any(|word| word == "--include-ignored" || word == "--ignored");
+    if is_full_tier { 1 } else { QUICK_STRIDE }
 }
 
 fn seed() -> u64 {

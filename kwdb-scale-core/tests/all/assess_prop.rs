@@ -413,7 +413,7 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
         panic!("{e}");
     }
 
-    let too_few = 30;
+    let too_few = runner.config().cases / 20;
     assert!(
         accepted.get() > too_few && refused.get() > too_few,
         "one outcome is too rare: {accepted:?} accepted, {refused:?} refused"

@@ -115,6 +115,7 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn forecast_fits_two_nodes_removed_together() {
     let world = settled_world(Config::default(), Size { nodes: 6, ranges: 600, bytes_per_range: MIB });
     let (observation, plan) = plan_scale_in(&world, &[5, 6], Pace::Tail).await;

@@ -19,6 +19,7 @@ use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Security, TableSp
 use crate::crashing::run_until_crash;
 use crate::model_support::{fail_time_series_copies_to, set_replication_factor, table_with_ranges};
 use crate::planning::plan;
+use crate::property::sweep;
 
 const MOVE_TIME_SERIES_OFF_DEAD_NODES: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 const TIME_TO_SETTLE: Duration = Duration::from_secs(3600);
@@ -212,7 +213,7 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
 
 #[tokio::test]
 async fn kwbase_commands_remove_a_dead_node() {
-    for security in [Security::Insecure, Security::Ca("lab".to_owned())] {
+    for security in sweep([Security::Insecure, Security::Ca("lab".to_owned())]) {
         let config = Config { security, ..Config::default() };
         let world = configured_cluster_of(config, Nodes { total: 4, dead: 1 });
 
@@ -223,7 +224,7 @@ async fn kwbase_commands_remove_a_dead_node() {
 
 #[tokio::test]
 async fn kwbase_commands_replace_a_dead_node() {
-    for security in [Security::Insecure, Security::Ca("lab".to_owned())] {
+    for security in sweep([Security::Insecure, Security::Ca("lab".to_owned())]) {
         let config = Config { security, ..Config::default() };
         let world = configured_cluster_of(config, Nodes { total: 4, dead: 1 });
 

@@ -20,6 +20,7 @@ use kwdb_scale_sim::model::{Config, Security};
 
 use crate::model_support::table_with_ranges;
 use crate::planning::plan;
+use crate::property::sweep;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const TIME_TO_SETTLE: Duration = Duration::from_secs(5 * 60);
@@ -379,11 +380,11 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
 async fn scale_out_stops_if_a_port_of_the_new_node_was_last_seen_blocked() {
     let no_result = Fact::unknown("the host does not answer");
 
-    for (port, state) in [
+    for (port, state) in sweep([
         (NEW_NODE_BRPC, PortState::NoAnswer),
         (NEW_NODE_RPC, PortState::NoAnswer),
         (NEW_NODE_RPC, PortState::Closed),
-    ] {
+    ]) {
         let probe_results = [Fact::Known(state), no_result.clone()];
         let end = scale_out_behind_firewall(port, &probe_results).await;
         assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(port)), "{end:?}");

@@ -13,6 +13,7 @@ use kwdb_scale_sim::model::Config;
 
 use crate::model_support::table_with_ranges;
 use crate::planning::plan;
+use crate::property::sweep;
 
 /// An operation's progress events with their times, and the time at which the last leaving node became empty.
 struct Timeline {
@@ -75,7 +76,7 @@ async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
     // The two waits add up to about 25 s. The exact time depends on when heartbeats and polls occur.
     let expected_seconds = 23.5..=29.0;
 
-    for seed in 1..=6 {
+    for seed in sweep(1..=6) {
         let took = timeline_of_scale_in(seed, nodes, &leaving).await.seconds_after_empty();
         println!("seed {seed}: {took:.1} s");
         assert!(expected_seconds.contains(&took), "seed {seed}: {took:.1} s");
@@ -88,7 +89,7 @@ async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
 async fn nodes_that_leave_together_are_stopped_concurrently() {
     let nodes = 6;
     let leaving = [5, 6];
-    for seed in 1..=3 {
+    for seed in sweep(1..=3) {
         let timeline = timeline_of_scale_in(seed, nodes, &leaving).await;
 
         let took = timeline.seconds_after_empty();

@@ -12,6 +12,8 @@ use kwdb_scale_sim::model::{
 };
 use model_support::*;
 
+use crate::property::sweep;
+
 fn store_ids_of(cluster: &Cluster, node: u32) -> BTreeSet<StoreId> {
     stores_via(cluster, 1)
         .iter()
@@ -91,7 +93,7 @@ fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
 #[test]
 fn after_a_join_every_lease_count_is_within_five_of_the_mean() {
     let old_nodes = 6;
-    for seed in 0..5 {
+    for seed in sweep(0..5) {
         let mut cluster =
             settled_cluster_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, old_nodes);
         cluster.create_table(table_with_ranges(60)).unwrap();

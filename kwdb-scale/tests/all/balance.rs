@@ -7,6 +7,8 @@ use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, NodeId, Operation, PastStep};
 
 use crate::large::{Layout, until};
+use crate::property::sweep;
+use crate::stalls::cluster_that_stalls_early;
 use crate::suspend::newest;
 use crate::switches::Switches as _;
 
@@ -18,7 +20,7 @@ async fn add_n4_until_it_waits_for_balance(range_mib: u64) -> (World, Cluster, O
     let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 100, range_mib }.settled();
     world.add_host(SimHost::numbered(4));
 
-    let cluster = Cluster::simulated(&world);
+    let cluster = cluster_that_stalls_early(&world).await;
     let operation = cluster.start(cluster.plan(Change::add(["n4"])).await.unwrap()).await.unwrap();
     until(&operation, |progress| progress.step == BALANCE_STEP).await;
     (world, cluster, operation)
@@ -30,6 +32,7 @@ async fn balance_step(cluster: &Cluster) -> PastStep {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_out_gives_up_waiting_for_balance_if_copies_to_the_new_node_fail() {
     let range_mib = 512;
     let (world, cluster, operation) = add_n4_until_it_waits_for_balance(range_mib).await;
@@ -46,7 +49,7 @@ async fn scale_out_gives_up_waiting_for_balance_if_copies_to_the_new_node_fail()
 
 #[tokio::test]
 async fn wait_for_balance_stops_while_a_member_is_dead_and_can_be_resumed() {
-    for (host, cause) in [("n2", "n2 (node 2) is down"), ("n4", "n4 (node 4) is down")] {
+    for (host, cause) in sweep([("n2", "n2 (node 2) is down"), ("n4", "n4 (node 4) is down")]) {
         let range_mib = 64;
         let (world, cluster, operation) = add_n4_until_it_waits_for_balance(range_mib).await;
         world.kill(host);

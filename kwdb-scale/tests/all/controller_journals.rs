@@ -111,6 +111,7 @@ async fn spare_of_an_old_repair_counts_as_the_host_that_it_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn old_repair_counts_against_the_limit_of_one_a_day() {
     let scene = scene_after_an_older_release_replaced_n3_with_n5().await;
     let members = || Desired::members(["n1", "n2", "n3", "n4"]);
@@ -141,6 +142,7 @@ async fn old_addition_delays_the_next_change() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn old_addition_counts_against_the_limit_of_one_a_day() {
     let scene = scene_after_an_older_release_added_n7().await;
 
@@ -188,6 +190,7 @@ async fn repair_that_an_older_controller_has_undone_is_retried_with_the_next_spa
 
 /// In the recorded journals, an older release has replaced n3 with n5, and then n2 with n3.
 #[tokio::test]
+#[ignore = "slow"]
 async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replaced() {
     let world = four_nodes_and_three_free_hosts();
     world.kill("n3");

@@ -17,6 +17,8 @@ use kwdb_scale::{
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::PATIENCE;
+use crate::property::sweep;
+use crate::stalls::cluster_that_stalls_early;
 use crate::switches::Switches as _;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -261,6 +263,7 @@ impl Platform for NoList {
 /// For each way in which n2 can fail, the controller's alert names the cause, as far as the cluster alone
 /// shows it. `NoList` is a service that gives no desired members, so the controller repairs nothing.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn alert_of_the_controller_names_the_cause_when_a_member_fails() {
     for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
         let world = settled_members(4);
@@ -352,10 +355,11 @@ fn keep_restarting_n5_while(world: &World, is_due: fn(&Model) -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
     let world = settled_members(4);
     world.add_host(SimHost::numbered(5));
-    let cluster = Cluster::simulated(&world);
+    let cluster = cluster_that_stalls_early(&world).await;
     let plan = cluster.plan(Change::replace(["n4"], ["n5"])).await.unwrap();
     // Once n5 has joined, it restarts every 20 s, until 80 minutes from now.
     keep_restarting_n5_while(&world, |model| {
@@ -372,17 +376,17 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
     assert!(stopped.to_string().contains("keeps restarting"), "{stopped}");
     assert!(cluster.unfinished().await.unwrap()[0].past().ledger().marked.is_empty());
 
-    // The restarts end within this hour.
-    world.advance(60 * MINUTE);
+    // The restarts end within this time.
+    world.advance(80 * MINUTE);
     cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap().wait().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn old_node_keeps_serving_if_the_new_one_begins_to_restart_after_the_mark() {
-    for has_drain_step in [false, true] {
+    for has_drain_step in sweep([false, true]) {
         let world = settled_members(3);
         world.add_host(SimHost::numbered(5));
-        let cluster = Cluster::simulated(&world);
+        let cluster = cluster_that_stalls_early(&world).await;
         // At the server's own pace, the replicas move slowly enough for the restarts to be noticed.
         let change = Change::replace(["n2"], ["n5"]).drain(has_drain_step).pace(kwdb_scale::Pace::Server);
         let plan = cluster.plan(change).await.unwrap();

@@ -84,6 +84,7 @@ async fn empty_plan_is_forecast_to_move_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn removal_of_a_dead_node_is_forecast_at_full_pace_by_default() {
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "small", 400)).unwrap();

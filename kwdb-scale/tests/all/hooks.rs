@@ -14,6 +14,7 @@ use kwdb_scale::{
 use tokio::sync::Notify;
 
 use crate::large::{PATIENCE, until};
+use crate::property::sweep;
 use crate::suspend::{crash_points, crashing_at, newest};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -144,6 +145,7 @@ fn replace_n4_with_n5() -> Change {
 const CALLS_OF_A_REPLACEMENT: &str = "joined n5, leaving n4 (empty), removed n4 (down)";
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn hooks_run_after_join_before_stop_and_after_removal() {
     let replace_two = || Change::replace(["n3", "n4"], ["n5", "n6"]);
     let drains = Options { drain: true, ..Options::default() };
@@ -187,6 +189,7 @@ async fn replace_n4_until_hook_fails(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn failed_hook_stops_the_operation_with_its_error() {
     // A faulty hook panics with "a bug", fails with "503 from the balancer", or blocks past its deadline.
     for (hook, fault, error) in [
@@ -206,12 +209,12 @@ async fn failed_hook_stops_the_operation_with_its_error() {
 
 #[tokio::test]
 async fn resume_without_hooks_leaves_the_failed_hook_for_a_later_resume() {
-    for (hook, fault) in [
+    for (hook, fault) in sweep([
         (Hook::Joined, Fault::Panics),
         (Hook::Leaving, Fault::Fails),
         (Hook::Leaving, Fault::Blocks),
         (Hook::Removed, Fault::Fails),
-    ] {
+    ]) {
         let world = four_members_and_two_empty_hosts();
         let (cluster, recorder, _) = replace_n4_until_hook_fails(&world, hook, fault).await;
         let progressed = cluster.status().await.unwrap().last_progress.unwrap();

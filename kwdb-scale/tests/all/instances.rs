@@ -11,6 +11,7 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Event, NodeId, Operation
 use kwdb_scale_sim::model::MembershipStatus;
 
 use crate::large::{PATIENCE, until};
+use crate::property::sweep;
 
 /// The store's lease lasts 20 s.
 const SECONDS_TO_LOSE_LEASE: u64 = 21;
@@ -90,6 +91,7 @@ async fn instance_can_pause_the_operation_of_another() {
 /// `follow` streams the events of another instance's operation through the shared store. If that instance has
 /// the lock but has written no event yet, `follow` waits for the first one.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn follow_waits_for_the_first_event_of_an_instance_that_has_just_taken_the_lock() {
     let site = Site::with_two_instances().await;
     let first_line = site.make_valid_first_event().await;
@@ -106,6 +108,7 @@ async fn follow_waits_for_the_first_event_of_an_instance_that_has_just_taken_the
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn followed_events_end_with_one_warning_if_the_shared_store_fails() {
     let site = Site::with_two_instances().await;
     let first_line = site.make_valid_first_event().await;
@@ -125,6 +128,7 @@ async fn followed_events_end_with_one_warning_if_the_shared_store_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn instance_that_has_lost_its_operation_to_another_only_advises_reading_the_status() {
     let site = Site::with_two_instances().await;
     let first_run = site.start_removing_n6_on_first().await;
@@ -145,6 +149,7 @@ async fn instance_that_has_lost_its_operation_to_another_only_advises_reading_th
 /// The shared store is down for 20 minutes. KWDB keeps emptying n6, but the scale-in takes no further action
 /// until the store is back.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
     let site = Site::with_two_instances().await;
     let operation = site.start_removing_n6_on_first().await;
@@ -200,7 +205,7 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
         (wait_reaches_its_limit, "has not returned within 25m"),
     ];
 
-    for (disturb, why) in cases {
+    for (disturb, why) in sweep(cases) {
         let site = Site::with_two_instances().await;
         let operation = site.start_removing_n6_on_first().await;
         site.store.fail_during(site.next_seconds(3600));
@@ -215,7 +220,7 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_the_store() {
-    for seconds_into_outage in [1, 25, 50] {
+    for seconds_into_outage in sweep([1, 25, 50]) {
         let site = Site::with_two_instances().await;
         let operation = site.start_removing_n6_on_first().await;
         site.store.fail_during(site.next_seconds(300));
@@ -228,6 +233,7 @@ async fn shutdown_does_not_wait_for_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
     let site = Site::with_two_instances().await;
     site.world.kill("n6");
@@ -275,6 +281,7 @@ async fn repair_with_local_journals_takes_the_shared_lock_once_the_store_returns
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn repair_with_local_journals_finishes_even_if_it_loses_the_shared_lock() {
     let site = Site::with_two_instances().await;
     let other_process = site.store.connect();

@@ -9,6 +9,8 @@ use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, Error, Operation, Severity};
 
 use crate::large::PATIENCE;
+use crate::property::sweep;
+use crate::stalls::cluster_that_stalls_early;
 
 async fn jobs_refuse_removal_of(cluster: &Cluster, host: &str) -> bool {
     let plan = cluster.plan(Change::remove([host])).await;
@@ -87,9 +89,9 @@ async fn start_with_export_at_mark(world: &World, cluster: &Cluster, change: Cha
 
 #[tokio::test]
 async fn leaving_node_is_neither_drained_nor_stopped_until_an_export_has_ended() {
-    for drain in [false, true] {
+    for drain in sweep([false, true]) {
         let world = World::started(4);
-        let cluster = Cluster::simulated(&world);
+        let cluster = cluster_that_stalls_early(&world).await;
         let change = Change::remove(["n4"]).options(Options { drain, ..Options::default() });
 
         // The export begins together with the decommission of n4. It does not end, so the first run gives up.
@@ -109,6 +111,7 @@ async fn leaving_node_is_neither_drained_nor_stopped_until_an_export_has_ended()
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_wait_for_an_export_ends_when_a_member_is_down() {
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);

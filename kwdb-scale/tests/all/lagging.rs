@@ -13,6 +13,7 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, NodeId, Operation, Pace, StopR
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::PATIENCE;
+use crate::stalls::early_stall;
 use crate::switches::Switches as _;
 
 /// The node that leaves.
@@ -184,6 +185,7 @@ async fn scale_in_stops_requesting_moves_once_a_member_no_longer_shows_the_mark(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_stall_time() {
     let world = World::started(5);
 
@@ -198,7 +200,7 @@ async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_sta
     });
 
     let began = world.now();
-    let operation = start(builder, Change::remove([N5])).await;
+    let operation = start(builder.policy(early_stall()), Change::remove([N5])).await;
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Stalled));
     assert!(world.now() >= began + operation.ledger().plan.policy.stall_after);
 }

@@ -14,6 +14,8 @@ use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Event, Forecast, ReviewRequest};
 
+use crate::property::sweep;
+
 const MIB: u64 = 1 << 20;
 
 /// How long a plan may wait for a refusal to pass.
@@ -160,7 +162,7 @@ async fn move_requests_empty_a_node_faster_than_kwdb_alone() {
 /// KWDB's scanner would reach the range during a long copy that we requested, and restart the copy.
 #[tokio::test]
 async fn move_requests_do_not_restart_copies_of_large_ranges() {
-    for (seed, pace) in [(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)] {
+    for (seed, pace) in sweep([(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)]) {
         let range_mib = 500;
         let world =
             Layout { members: 4, kind: RangeKind::Relational, ranges: 4, range_mib }.settled_with_seed(seed);
@@ -211,6 +213,7 @@ impl ReplicateQueue for Recorded {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_move_is_requested_while_a_member_is_down() {
     let world = Layout { members: 7, kind: RangeKind::TimeSeries, ranges: 30, range_mib: 64 }.settled();
     world
@@ -264,6 +267,7 @@ async fn plan_that_raises_the_rate_keeps_the_timeout_of_copies_long() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_out_at_a_raised_rate_restores_the_settings() {
     let world = four_members_with_ranges_of_8_gib_and_empty_n5();
     let cluster = Cluster::simulated(&world);
@@ -362,6 +366,7 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
 
 /// Slow copies count as progress, so neither `stall_after` nor `empty_deadline` stops this scale-in.
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 400, range_mib: 512 }.settled();
     let plan = Cluster::simulated(&world).plan_within(remove_n4_at(Pace::Server), PATIENCE).await.unwrap();

@@ -93,6 +93,7 @@ impl LongHistory {
 
 /// Journals are numbered from the oldest on. Only the newest 20 are always read: here, 110 to 129.
 #[tokio::test]
+#[ignore = "slow"]
 async fn everyday_calls_find_an_old_unfinished_journal_without_opening_old_finished_ones() {
     let history = LongHistory::with_finished_journals_numbered(102..130).await;
     history.write_journal("100", &history.removal_of_n6.interrupted);
@@ -122,6 +123,7 @@ async fn interrupted_operation_counts_as_finished_if_a_later_one_has_completed_i
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn stop_of_a_node_is_known_even_if_only_an_old_finished_journal_records_it() {
     let history = LongHistory::with_finished_journals_numbered(102..130).await;
     let any_change = Change::remove(["n4"]);

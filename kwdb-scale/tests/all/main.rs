@@ -29,6 +29,8 @@ mod network;
 mod ok_to_stop;
 mod outage;
 mod preflight;
+#[path = "../../../kwdb-scale-core/src/testing/property.rs"]
+mod property;
 mod recommission;
 mod repair;
 mod review;
@@ -39,6 +41,7 @@ mod service;
 mod settings;
 mod short_replicas;
 mod spread;
+mod stalls;
 mod streams;
 mod suspend;
 mod switches;

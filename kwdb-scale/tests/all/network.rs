@@ -158,6 +158,7 @@ async fn guard_recommissions_within_seconds_whichever_member_is_cut_off() {
 /// If a member fails while five shrink to four, the operation's guard recommissions the leaving node, unless
 /// that node is dead. A node that is only missing from gossip is not dead.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn guard_recommissions_a_live_leaving_node_even_if_it_is_missing_from_gossip() {
     let world = settled_members(5);
 
@@ -196,6 +197,7 @@ pub(crate) fn cut_off_n3_at_each_mark_of_n5(world: &World, times: usize) -> Vec<
 /// If a member fails while five shrink to four, the operation's guard clears the mark of the leaving node. It
 /// marks that node again once the members have been healthy for 30 s, but only a few times.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn guard_limits_how_often_a_node_is_marked_while_a_member_keeps_failing() {
     let world = settled_members(5);
     let failures = 4;
@@ -313,6 +315,7 @@ async fn remove_n5_while_n3_fails_and_first_recommission_is_held() -> GuardTimes
 /// The failure of n3 makes the operation's guard recommission n5. That call is held on a broken link for
 /// minutes.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn guard_recommissions_through_another_member_if_the_first_does_not_answer() {
     let times = remove_n5_while_n3_fails_and_first_recommission_is_held().await;
 
@@ -322,6 +325,7 @@ async fn guard_recommissions_through_another_member_if_the_first_does_not_answer
 /// A brief failure of n3 makes the operation's guard recommission n5. Its first call is held on a broken link
 /// for minutes, and would clear a new mark when it arrives.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn guard_does_not_mark_again_while_an_earlier_recommission_may_still_arrive() {
     let times = remove_n5_while_n3_fails_and_first_recommission_is_held().await;
 

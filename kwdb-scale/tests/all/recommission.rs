@@ -5,6 +5,8 @@ use std::time::Duration;
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, Error, Finish, NodeClass, NodeId, Recommission};
 
+use crate::property::sweep;
+
 async fn class_of_n4(cluster: &Cluster) -> NodeClass {
     cluster.status().await.unwrap().nodes.into_iter().find(|node| node.id == NodeId(4)).unwrap().class
 }
@@ -13,7 +15,7 @@ async fn class_of_n4(cluster: &Cluster) -> NodeClass {
 async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
     let mut crashes_while_marked = 0;
     let around_the_mark = 2..12;
-    for events_before_crash in around_the_mark {
+    for events_before_crash in sweep(around_the_mark) {
         let cluster = Cluster::simulated(&World::started(4));
         let mut events =
             cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().events();

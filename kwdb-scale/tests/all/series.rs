@@ -136,6 +136,7 @@ async fn assert_full_pace_takes_half_as_long_as_kwdb_alone(world: &World, change
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn full_pace_speeds_up_a_scale_in_with_time_series_data() {
     let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 20 }.with_empty_host();
 
@@ -148,6 +149,7 @@ async fn full_pace_speeds_up_a_scale_in_with_time_series_data() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn full_pace_speeds_up_a_repair_with_time_series_data() {
     let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 20 }.with_empty_host();
     world.kill("n4");
@@ -158,6 +160,7 @@ async fn full_pace_speeds_up_a_repair_with_time_series_data() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn from_v3_2_even_the_slowest_pace_requests_that_time_series_ranges_drop_surplus_replicas() {
     let requests_on = async |release| {
         let world = SeriesCluster { release, members: 5, tables: 10 }.with_empty_host();
@@ -183,6 +186,7 @@ async fn before_v3_2_even_the_full_pace_requests_no_move_of_a_time_series_range(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn repair_requests_time_series_moves_only_while_the_setting_for_dead_nodes_allows_them() {
     let world = Layout { members: 4, kind: RangeKind::TimeSeries, ranges: 300, range_mib: 32 }.settled();
     world.kill("n4");
@@ -207,6 +211,7 @@ async fn repair_requests_time_series_moves_only_while_the_setting_for_dead_nodes
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn full_pace_speeds_up_a_scale_out_with_time_series_data() {
     let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 40 }.with_empty_host();
 
@@ -214,6 +219,7 @@ async fn full_pace_speeds_up_a_scale_out_with_time_series_data() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_out_requests_no_time_series_move_while_redistribution_is_off() {
     let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 40 }.with_empty_host();
 

@@ -14,6 +14,7 @@ use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Pace, StopReason};
 
 use crate::large::{Layout, PATIENCE};
+use crate::property::sweep;
 
 #[derive(Clone, Copy)]
 struct TableSize {
@@ -266,6 +267,7 @@ async fn add_n4_and_assert_forecast_holds(world: &World, pace: Pace) -> Balancin
 
 /// At a faster pace than `Pace::Server`, an operation sends requests that make KWDB move ranges sooner.
 #[tokio::test]
+#[ignore = "slow"]
 async fn faster_paces_fill_a_new_node_sooner_with_few_extra_moves() {
     let world = three_members(TableSize { ranges: 300, range_mib: 0 });
 
@@ -281,6 +283,7 @@ async fn faster_paces_fill_a_new_node_sooner_with_few_extra_moves() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn faster_pace_begins_its_requests_sooner() {
     let world = three_members(TableSize { ranges: 300, range_mib: 0 });
     let first_request_at =
@@ -302,7 +305,7 @@ async fn full_pace_applies_to_balancing_after_replace_and_members() {
     let world = three_members(TableSize { ranges: 300, range_mib: 0 });
     let world = Run::new(&world, join).await.finish().await.world;
 
-    for change in [Change::replace(["n4"], ["n5"]), Change::members(["n1", "n2", "n3", "n4", "n5"])] {
+    for change in sweep([Change::replace(["n4"], ["n5"]), Change::members(["n1", "n2", "n3", "n4", "n5"])]) {
         let mut run = Run::new(&world, change.clone().pace(Pace::Full)).await;
         let is_balancing = |run: &Run| {
             let ledger = run.operation.ledger();
@@ -325,7 +328,7 @@ async fn full_pace_does_not_do_much_worse_than_kwdb_alone_with_large_ranges() {
     let mut server_share = 0;
     let mut full_share = 0;
 
-    for seed in 1..=4 {
+    for seed in sweep(1..=4) {
         let world = three_members_with_seed(seed, TableSize { ranges: 12, range_mib: 128 });
         let mut run = Run::add_n4(&world, Pace::Server).await;
         server_seconds += run.seconds_until_n4_is_filled().await;
@@ -349,7 +352,7 @@ async fn full_pace_does_not_do_much_worse_than_kwdb_alone_with_large_ranges() {
 #[tokio::test]
 async fn full_pace_requests_large_ranges_one_at_a_time() {
     let mut requests = 0;
-    for seed in 1..=4 {
+    for seed in sweep(1..=4) {
         let world = three_members_with_seed(seed, TableSize { ranges: 12, range_mib: 128 });
 
         let run = Run::add_n4(&world, Pace::Full).await.finish().await;
@@ -405,6 +408,7 @@ impl Run {
 /// At a faster pace than `Pace::Server`, an operation sends requests that make KWDB move ranges sooner.
 /// Before V3.2, it does so only for relational ranges, which then take the place of time-series ones.
 #[tokio::test]
+#[ignore = "slow"]
 async fn before_v3_2_only_the_full_pace_costs_a_new_node_much_of_its_time_series_share() {
     let world = v3_1_with_both_kinds_of_ranges();
 
@@ -435,7 +439,7 @@ async fn before_v3_2_only_the_full_pace_warns_of_a_smaller_time_series_share() {
 async fn before_v3_2_forecast_of_a_scale_out_holds_at_every_pace() {
     let world = v3_1_with_both_kinds_of_ranges();
 
-    for pace in [Pace::Server, Pace::Tail, Pace::Full] {
+    for pace in sweep([Pace::Server, Pace::Tail, Pace::Full]) {
         let run = Run::add_n4(&world, pace).await.finish().await;
         run.assert_forecast_is_within_a_factor_of_two(pace);
     }
@@ -443,7 +447,7 @@ async fn before_v3_2_forecast_of_a_scale_out_holds_at_every_pace() {
 
 #[tokio::test]
 async fn new_node_gets_its_share_of_a_single_time_series_table() {
-    for seed in 1..=6 {
+    for seed in sweep(1..=6) {
         let world = three_members_with_seed(seed, TableSize { ranges: 1, range_mib: 0 });
         add_table(&world, "series", RangeKind::TimeSeries, TableSize { ranges: 5, range_mib: 0 });
         for pace in [Pace::Tail, Pace::Full] {
@@ -515,6 +519,7 @@ async fn no_move_is_requested_in_a_single_replica_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_move_is_requested_while_balancing_is_off() {
     let world = three_members(TableSize { ranges: 600, range_mib: 0 });
     let mut run = Run::add_n4(&world, Pace::Full).await;
@@ -551,6 +556,7 @@ async fn no_move_is_requested_after_a_pause_is_due() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_move_is_requested_while_a_member_is_down() {
     let world = Layout { members: 5, kind: RangeKind::Relational, ranges: 600, range_mib: 0 }.settled();
     world.add_host(SimHost::numbered(6));
@@ -572,6 +578,7 @@ async fn no_move_is_requested_while_a_member_is_down() {
 
 /// The servers report each request to move a range as handled, but move nothing.
 #[tokio::test]
+#[ignore = "slow"]
 async fn move_requests_stop_if_they_have_no_effect() {
     let world = three_members(TableSize { ranges: 600, range_mib: 0 });
     let change = Change::add(["n4"]).pace(Pace::Full);

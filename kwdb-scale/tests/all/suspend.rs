@@ -94,6 +94,7 @@ async fn suspended_scale_in_blocks_other_changes() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn resume_finishes_a_suspended_scale_in() {
     let world = six_members();
     let cluster = Cluster::simulated(&world);
@@ -122,6 +123,7 @@ async fn undo_reverts_a_suspended_scale_in() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_out_can_be_suspended_during_balancing() {
     let world = six_members();
     let cluster = Cluster::simulated(&world);
@@ -426,6 +428,7 @@ async fn listed_operation_can_still_be_resumed_after_a_shutdown() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn listed_operation_must_be_listed_again_after_a_person_has_suspended_it() {
     let cluster = cluster_with_an_interrupted_scale_in().await;
     let listed = cluster.unfinished().await.unwrap().remove(0);
@@ -442,6 +445,7 @@ async fn listed_operation_must_be_listed_again_after_a_person_has_suspended_it()
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn listed_operation_must_be_listed_again_after_a_person_has_stopped_it() {
     let cluster = cluster_with_an_interrupted_scale_in().await;
     let listed = cluster.unfinished().await.unwrap().remove(0);

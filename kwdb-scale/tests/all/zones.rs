@@ -10,6 +10,7 @@ use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Plan, ReviewRequest};
 
 use crate::large::PATIENCE;
+use crate::property::sweep;
 
 const RANGES: u32 = 120;
 const TIME_TO_SETTLE: Duration = Duration::from_secs(3 * 3600);
@@ -268,7 +269,7 @@ async fn replacement_of_n3_warns_of_the_zone(cluster: &Cluster, spare: &str) -> 
 async fn repair_warns_of_a_spare_in_another_zone_even_after_gossip_has_forgotten_the_node() {
     // Each letter is the zone of one host, so n3 is always in zone c.
     for (members, spare_in_a, spare_in_c) in
-        [("abcabc", "n7", "n8"), ("abcd", "n5", "n6"), ("abcab", "n6", "n7")]
+        sweep([("abcabc", "n7", "n8"), ("abcd", "n5", "n6"), ("abcab", "n6", "n7")])
     {
         let world = world_in_zones(ZoneLetters { members, spare: "ac" });
         let cluster = Cluster::simulated(&world);

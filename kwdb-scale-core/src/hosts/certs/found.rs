@@ -214,7 +214,7 @@ c2VjcmV0
             probe.args(&words[1..]).args(["-c", "true"]).stderr(Stdio::null());
             probe.status().is_ok_and(|s| s.success())
         };
-        all.iter().filter(there).map(|words| words.to_vec()).collect()
+        crate::testing::property::sweep(all.iter().filter(there)).map(|words| words.to_vec()).collect()
     }
 
     /// The `overrides` that replace no tool.

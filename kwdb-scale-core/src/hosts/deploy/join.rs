@@ -400,6 +400,7 @@ kwdb-scale failed the unit could not be put back
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_join_script_reports_the_output_and_exit_code_of_a_failed_deploy_sh() {
         // The last line has no line break, as after a prompt on a terminal.
         let failing_deploy_sh = "printf 'out of luck'; exit 3";

@@ -11,6 +11,7 @@ use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_sim::memory::{Call, Edit, Fault, Which};
 
 use super::scene::{CALLS, Scene, TestJournal};
+use crate::property::sweep;
 
 pub(crate) fn every_fault() -> [Fault; 6] {
     [
@@ -98,7 +99,7 @@ async fn scale_out_over_old_data_survives_one_fault_in_the_clearing() {
     let calls = count_calls(&scene).await;
     assert_eq!(calls[&Call::ClearData], 1, "the faults below cover only the first clearing");
 
-    for fault in every_fault() {
+    for fault in sweep(every_fault()) {
         assert_survives_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
     }
 }
@@ -109,7 +110,7 @@ async fn scale_out_over_old_data_survives_an_error_in_any_inspection() {
     let inspections = count_calls(&scene).await[&Call::Inspect];
     let alternating_errors = [PortErrorKind::CommandFailed, PortErrorKind::Unreachable].into_iter().cycle();
 
-    for (n, kind) in (1..=inspections).zip(alternating_errors) {
+    for (n, kind) in sweep((1..=inspections).zip(alternating_errors)) {
         assert_survives_fault(&scene, Call::Inspect, Which::Nth(n), Fault::Fail(kind)).await;
     }
 }

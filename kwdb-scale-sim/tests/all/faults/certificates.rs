@@ -18,6 +18,7 @@ use super::calls::{assert_survives_fault, every_fault};
 use super::cancels::assert_can_be_cancelled_everywhere;
 use super::crashes::assert_resumes_after_every_crash;
 use super::scene::{CERTIFICATE_CALLS, Moment, OldCertificates, Scene, TestJournal, Trial};
+use crate::property::sweep;
 
 /// The first four records are: begun, admitted, the intent to install certificates, and its outcome.
 const AFTER_INSTALLATION: Moment = Moment::Record(4);
@@ -47,7 +48,7 @@ async fn scale_out_survives_one_fault_in_any_certificate_call() {
         let count = clean.calls[&call];
         assert!(count > 0, "{call:?} was never called");
         for n in 1..=count {
-            for fault in every_fault() {
+            for fault in sweep(every_fault()) {
                 assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
             }
         }

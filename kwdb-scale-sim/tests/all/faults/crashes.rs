@@ -5,6 +5,7 @@ use std::time::Duration;
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 
 use super::scene::{Crash, Moment, Scene, TestJournal, Trial};
+use crate::property::sweep;
 
 /// Counts the records of an undisturbed run. Then crashes before and after each, and asserts that a resume
 /// finishes.
@@ -16,7 +17,7 @@ pub(crate) async fn assert_resumes_after_every_crash(scene: Scene) {
     let records = journal.all_records().await.len();
     assert!(records > 5, "too few records for a whole operation: {records}");
 
-    for n in 1..=records {
+    for n in sweep(1..=records) {
         for how in [Crash::Before, Crash::After] {
             let case = format!("crash {how:?} record {n} of {records}");
             let mut trial = scene.new_trial();
@@ -105,7 +106,7 @@ async fn undo_resumes_after_any_crash() {
     // The undo must write several records of its own, or the loop would test nothing.
     assert!(records > UNDO_REQUEST + 2, "{:#?}", journal.all_records().await);
 
-    for (n, how) in crash_points_after(UNDO_REQUEST, records) {
+    for (n, how) in sweep(crash_points_after(UNDO_REQUEST, records)) {
         let case = format!("crash {how:?} record {n} of {records}");
         let mut trial = scene.new_trial();
         let journal = journal_with_undo_midway().and_crashing(n, how);

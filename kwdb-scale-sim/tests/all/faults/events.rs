@@ -10,6 +10,7 @@ use kwdb_scale_sim::model::{Cluster, MembershipStatus, Phase, TableSpec, ZoneTar
 
 use super::scene::{Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 use crate::model_support::{freeze, thaw};
+use crate::property::sweep;
 
 /// Seconds after the start at which to inject an event: in the preflight, around the mark, in the middle,
 /// around the stop, and at the end.
@@ -55,7 +56,7 @@ async fn assert_done_or_refused_before_any_action(
 #[tokio::test]
 async fn death_of_the_leaving_node_does_not_stop_a_scale_in_that_has_acted() {
     let scene = Scene::remove_one_of_five().await;
-    for second in SECONDS_FROM_START_TO_END {
+    for second in sweep(SECONDS_FROM_START_TO_END) {
         let case = format!("killed at {second} s");
         let mut trial = scene.new_trial();
         schedule_after(&trial, second, kill_node(5));
@@ -188,7 +189,7 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     let scene = Scene::remove_one_of_five().await;
     // The operation would stop node 5 after about 81 s. It cannot notice a node that joins in the last second
     // before that, so no case starts the new node then.
-    for (killed_at, start_delay) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
+    for (killed_at, start_delay) in sweep([(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)]) {
         let case = format!("killed at {killed_at} s, a new node starts there {start_delay} s later");
         let mut trial = scene.new_trial();
         schedule_after(&trial, killed_at, kill_node(5));

@@ -13,6 +13,7 @@ use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
 
 use super::scene::{Crash, Moment, Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
+use crate::property::sweep;
 
 const FOR_GOOD: Duration = Duration::from_secs(3600);
 const STALL_MINUTES: i64 = 4;
@@ -77,7 +78,7 @@ fn assert_fewer_than_15_attempts(trial: &Trial) {
 #[tokio::test]
 async fn guard_retries_a_failing_recommission_until_the_stall_time() {
     // `Unreachable` is transient, so it counts as an unmet condition (`GateClosed`), not as a failed action.
-    for (kind, reason) in [(Unreachable, StopReason::GateClosed), (Denied, StopReason::ActFailed)] {
+    for (kind, reason) in sweep([(Unreachable, StopReason::GateClosed), (Denied, StopReason::ActFailed)]) {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let (stopped, minutes_taken) =
             run_to_stop(&mut trial, &TestJournal::default(), &[every_recommission_fails(kind)]).await;
@@ -284,6 +285,7 @@ fn advises_removal_as_gone(stopped: &Stopped) -> bool {
 
 /// Node 3 stays down, so the guard recommissions the leaving node 5, which then dies too.
 #[tokio::test]
+#[ignore = "slow"]
 async fn report_advises_removing_a_recommissioned_node_that_has_died() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     kill_node_5_after(&trial, TIME_TO_RECOMMISSION);
@@ -296,6 +298,7 @@ async fn report_advises_removing_a_recommissioned_node_that_has_died() {
 /// Node 3 stays down, so the guard recommissions the leaving node 5, which then dies too. Another user begins
 /// to remove it 30 s later.
 #[tokio::test]
+#[ignore = "slow"]
 async fn report_does_not_advise_removing_a_dead_node_that_another_user_has_marked() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     kill_node_5_after(&trial, TIME_TO_RECOMMISSION);

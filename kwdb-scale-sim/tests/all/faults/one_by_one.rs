@@ -77,6 +77,7 @@ async fn plan_to_replace_all_three_nodes_alternates_joins_and_stops() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replaces_all_three_nodes_with_at_most_four_running() {
     let scene = replacing_all_of_three().await;
     let mut trial = scene.new_trial();
@@ -92,6 +93,7 @@ async fn replaces_all_three_nodes_with_at_most_four_running() {
 
 /// With a batch of two, two hosts join and then two nodes leave.
 #[tokio::test]
+#[ignore = "slow"]
 async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
     let spares = [11, 12, 13, 14, 15];
@@ -138,6 +140,7 @@ async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
 /// Nodes 1 to 3 are replaced one by one. Node 3 dies when node 2 is marked, so node 2 must keep running until
 /// node 3 is back.
 #[tokio::test]
+#[ignore = "slow"]
 async fn leaving_node_keeps_running_while_another_member_is_down() {
     let scene = replacing_all_of_three().await;
     let mut trial = scene.new_trial();

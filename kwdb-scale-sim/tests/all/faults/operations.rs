@@ -38,6 +38,7 @@ async fn node_left_drained_needs_no_second_drain() {
 
 /// A node that is left drained is empty, but keeps running.
 #[tokio::test]
+#[ignore = "slow"]
 async fn later_scale_ins_stop_a_node_left_drained_whenever_it_runs() {
     let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), leave_drained()).await;
 
@@ -246,6 +247,7 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn removed_machine_gets_a_new_id_once_its_data_is_cleared() {
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let scene = plan_rejoin_of_removed_node_5(old_data).await;

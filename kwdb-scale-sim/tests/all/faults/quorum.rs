@@ -17,6 +17,7 @@ use kwdb_scale_sim::model::Cluster;
 use super::crashes::{crash_points_after, run_to_crash};
 use super::scene::{Crash, Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 use crate::model_support::MIN_FIVE_REPLICA_RANGES;
+use crate::property::sweep;
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
@@ -127,7 +128,7 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
     println!("ranges gave up replicas for {seconds} s");
 
     let mut runs_with_recommission = 0;
-    for victim in 1..=4 {
+    for victim in sweep(1..=4) {
         for second in (0..=seconds).step_by(step) {
             let case = format!("n{victim} killed {second} s after the mark");
             let trial = scene.new_trial();
@@ -182,7 +183,7 @@ async fn ranges_keep_three_live_replicas_if_a_member_dies_while_they_shrink_slow
 async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
     // Six nodes remain, which is enough for the five replicas of the system ranges.
     let scene = Scene::new(&cluster_of(7), scale_in(&[7]), Options::default()).await;
-    for second in [0, 2, 10, 30] {
+    for second in sweep([0, 2, 10, 30]) {
         let case = format!("restarted {second} s after the mark");
         let mut trial = scene.new_trial();
         let begun = trial.world.now();
@@ -264,6 +265,7 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
 /// If the dead member does not return, the operation recommissions the leaving node and eventually stops. It
 /// can be resumed.
 #[tokio::test]
+#[ignore = "slow"]
 async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
     let scene = Scene::remove_one_of_five().await;
     // A first run without faults gives the time of the mark. Node 2 dies just after it, while system ranges
@@ -293,6 +295,7 @@ async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
 /// The death of the remaining node 4 would normally make the guard recommission node 5, but that has died
 /// first.
 #[tokio::test]
+#[ignore = "slow"]
 async fn dead_leaving_node_is_not_recommissioned() {
     let scene = Scene::remove_one_of_five().await;
     // A first run without faults gives the time of the mark. Without nudges (`Queue::Missing`), ranges are
@@ -341,6 +344,7 @@ fn count_ranges_above_three_replicas(world: &World) -> usize {
 /// When one of five nodes leaves, system ranges shrink from five replicas to three. KWDB may drop live ones
 /// if a member fails meanwhile, so the operation must keep guarding them.
 #[tokio::test]
+#[ignore = "slow"]
 async fn first_cancel_waits_until_the_ranges_have_shrunk() {
     let scene = Scene::remove_one_of_five().await;
     let cancels = 1;

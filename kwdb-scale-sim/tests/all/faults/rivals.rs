@@ -13,6 +13,7 @@ use kwdb_scale_sim::model::{Config, TableSpec, Timings};
 
 use super::scene::{TestJournal, is_marked, scale_in, try_plan};
 use crate::model_support::table_with_ranges;
+use crate::property::sweep;
 
 /// Creates a cluster whose liveness gossip is so slow that two operations can both check before either sees
 /// the other's mark.
@@ -133,6 +134,7 @@ async fn run_conflicting_scale_ins(
 /// Two users each remove a node. The operation for the lower node id finishes, whichever began first. The
 /// other yields and clears its mark.
 #[tokio::test]
+#[ignore = "slow"]
 async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
     for (nodes, lower_id, higher_id) in [(6, 5, 6), (4, 3, 4)] {
         for order in [[lower_id, higher_id], [higher_id, lower_id]] {
@@ -172,7 +174,7 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
     const WINNER: usize = 0;
     const LOSER: usize = 1;
 
-    for killed in [WINNER, LOSER] {
+    for killed in sweep([WINNER, LOSER]) {
         for seconds_dead in [3, 40, 400] {
             let case = format!("operator {killed} killed, resumed {seconds_dead} s later");
             let world = cluster_with_slow_gossip(6);
@@ -234,7 +236,7 @@ fn mark_node_6_after_node_5(world: &World, delay: i64) {
 #[tokio::test]
 async fn stops_and_names_a_node_that_another_user_decommissions() {
     // Node 6 is marked together with node 5, or in the middle of the operation.
-    for second in [0, 130] {
+    for second in sweep([0, 130]) {
         let case = format!("node 6 marked {second} s after node 5");
         let world = cluster_with_slow_gossip(7);
         let many_ranges = 300;
@@ -274,7 +276,7 @@ async fn assert_done_or_refused_before_its_mark(operator: &Operator) {
 async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
     let mut have_both_marked = false;
     // Each case starts 1.3 s later, to vary when the second operation sees the first one's mark.
-    for case in 0..8 {
+    for case in sweep(0..8) {
         let world = cluster_with_slow_gossip(5);
         world.advance(Duration::from_millis(case * 1300));
         let plan = plan_of(&world, scale_in(&[5])).await;

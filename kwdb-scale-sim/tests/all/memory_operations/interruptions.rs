@@ -13,6 +13,7 @@ use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, Which};
 
 use super::{address, plan_and_run, scale_in, settled_cluster, try_plan};
 use crate::crashing::run_until_crash;
+use crate::property::sweep;
 
 #[tokio::test]
 async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
@@ -100,7 +101,7 @@ async fn resume_after_a_crash_at_any_record() {
     assert!(matches!(plan_and_run(&world, ports, scale_in(&[4])).await, End::Done(_)));
     let records = journal.records().await.unwrap().len();
 
-    for written in 1..records {
+    for written in sweep(1..records) {
         let world = initial_world.fork();
         let plan = try_plan(&world, &world.ports(), scale_in(&[4])).await.unwrap();
         let journal = run_until_crash(&world, plan, written).await;

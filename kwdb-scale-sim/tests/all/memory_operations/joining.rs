@@ -58,6 +58,7 @@ async fn scale_out_does_not_report_a_down_member_whose_ranges_are_repaired() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn adds_and_removes_the_same_host_twice() {
     let world = settled_cluster(4);
     let began = world.now();

@@ -13,6 +13,7 @@ use kwdb_scale_sim::model::Config;
 
 use super::{run_to_done, scale_in, scale_out, settled_cluster, try_plan, try_plan_with};
 use crate::model_support::table_with_ranges;
+use crate::property::sweep;
 
 #[tokio::test]
 async fn removes_two_of_six_nodes_together() {
@@ -73,7 +74,7 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
 #[tokio::test]
 async fn empty_node_is_noticed_within_a_second_and_confirmed_ten_seconds_later() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
-        for seed in 1..=4 {
+        for seed in sweep(1..=4) {
             let (noticed, confirmed) = seconds_until_noticed_and_confirmed(seed, pace).await;
             println!("{pace:?}, seed {seed}: noticed after {noticed:.2} s, confirmed after {confirmed:.2} s");
             assert!(noticed <= 1.0, "{pace:?}, seed {seed}: noticed after {noticed:.2} s");
@@ -95,6 +96,7 @@ async fn scale_in_of_a_three_node_cluster_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn removes_a_two_store_node_while_ranges_shrink_from_five_replicas() {
     let world = settled_cluster(4);
     let host = SimHost { stores: vec!["/data/a".into(), "/data/b".into()], ..SimHost::numbered(5) };

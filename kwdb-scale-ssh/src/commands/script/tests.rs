@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use proptest::prelude::*;
 
 use super::*;
-use crate::property;
+use crate::property::{self, sweep};
 use crate::shellcheck;
 
 /// Returns the path of a shell. If it is missing, panics in CI, and elsewhere prints a notice once.
@@ -31,7 +31,7 @@ fn installed(shell: &'static str) -> Option<PathBuf> {
 
 /// Returns the installed POSIX shells, which always include `sh`.
 fn shells() -> impl Iterator<Item = &'static str> {
-    ["sh", "dash", "bash", "zsh", "ksh"].into_iter().filter(|shell| installed(shell).is_some())
+    sweep(["sh", "dash", "bash", "zsh", "ksh"]).filter(|shell| installed(shell).is_some())
 }
 
 /// Runs a line as sshd does: in a shell that leads its own process group.
@@ -111,7 +111,7 @@ fn watched_line(argv: &[&str], env: &BTreeMap<String, String>, deadline: Duratio
     line
 }
 
-const DISTANT_DEADLINE: Duration = Duration::from_secs(30);
+const DISTANT_DEADLINE: Duration = Duration::from_secs(300);
 
 const NO_VARIABLES: &BTreeMap<String, String> = &BTreeMap::new();
 
@@ -155,8 +155,8 @@ fn a_failing_script_exits_as_it_would_in_a_separate_shell() {
 /// Calls `try_it` for each shell that a system may use as `sh`, with its name and a line prefix that makes it
 /// `sh`.
 fn on_each_sh(try_it: impl Fn(&str, &str)) {
-    for shell in ["dash", "bash", "zsh", "busybox"] {
-        let Some(file) = installed(shell) else { continue };
+    let shells = ["dash", "bash", "zsh", "busybox"].map(|shell| Some((shell, installed(shell)?)));
+    for (shell, file) in sweep(shells.into_iter().flatten()) {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(file, dir.path().join("sh")).unwrap();
         try_it(shell, &format!("PATH={}:{}; ", dir.path().display(), std::env::var("PATH").unwrap()));
@@ -191,9 +191,8 @@ fn assert_gone_or_zombie(pid: u32, shell: &str) {
 #[test]
 fn terminating_a_command_also_ends_its_background_job() {
     // The script starts a background job, prints its process id, confirms that it lives, and waits for it.
-    let script = "sleep 50 & echo $!; kill -0 $! && echo lives; wait";
-    let deadline = Duration::from_secs(60);
-    let line = watched_line(&["sh", "-c", script], NO_VARIABLES, deadline);
+    let script = "sleep 500 & echo $!; kill -0 $! && echo lives; wait";
+    let line = watched_line(&["sh", "-c", script], NO_VARIABLES, DISTANT_DEADLINE);
 
     // `select_sh` is a prefix for the line that makes `shell` the `sh` on the `PATH`.
     on_each_sh(|shell, select_sh| {

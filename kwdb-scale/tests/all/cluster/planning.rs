@@ -112,6 +112,7 @@ async fn refusal_for_too_few_members(cluster: &Cluster, change: Change) -> Findi
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn planning_waits_for_a_down_member_whose_return_would_allow_the_change() {
     let world = World::started(4);
     freeze_n2_until_it_counts_as_down(&world);

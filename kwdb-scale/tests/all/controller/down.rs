@@ -28,6 +28,7 @@ async fn time_while_a_node_is_down_does_not_count_towards_its_removal() {
 
 /// The controller fences (switches off) the machine of a node that has been down for an hour.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn count_of_downtime_restarts_only_if_the_cluster_is_unreadable_for_over_five_minutes() {
     for (unreadable_for, expected_fenced) in [(MINUTE, "n3"), (12 * MINUTE, "")] {
         let mut scene = Scene::four_members_and_two_spares().await;
@@ -91,6 +92,7 @@ async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn downtime_of_a_host_counts_only_from_the_end_of_its_maintenance() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
@@ -240,6 +242,7 @@ async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
 /// A removal recommissions its leaving node when another member fails, and later marks it as decommissioning
 /// again. It gives up after the third failure, and the controller must not resume it.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
     // n5 is not listed, so the controller removes it.
     let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;

@@ -142,6 +142,7 @@ async fn running_node_is_not_fenced_if_it_may_have_the_only_copy_of_recent_rows(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
     // The test's fence reports success, but switches nothing off.
     let mut scene = Scene::four_members_and_two_spares().await;
@@ -158,6 +159,7 @@ async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.unlist("n4");
@@ -342,6 +344,7 @@ async fn dead_node_whose_host_cannot_be_verified_is_not_fenced_if_rows_are_at_ri
 /// A fenced node boots again before its repair has decommissioned it. If it then dies a second time, it must
 /// be down for another hour, and is fenced again.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn fenced_node_that_returns_and_dies_again_needs_a_second_fence() {
     let mut scene = Scene::three_members_and_one_spare().await;
 

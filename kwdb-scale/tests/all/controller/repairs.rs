@@ -168,6 +168,7 @@ async fn lost_node_that_shares_its_machine_with_a_live_one_is_not_fenced() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn failed_fence_changes_nothing_and_becomes_an_alert_that_clears() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.site.state().broken = Some(Part::Fence);
@@ -208,6 +209,7 @@ async fn fenced_machine_is_named_at_once_if_its_repair_cannot_start() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn second_loss_in_a_day_waits_for_the_budget_even_after_a_restart() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");

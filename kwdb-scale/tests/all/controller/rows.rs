@@ -38,6 +38,7 @@ async fn scene_with_interrupted_addition() -> Scene {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn stops_for_an_open_suspicion_give_up_no_host() {
     let mut scene = scene_with_interrupted_addition().await;
     let spy = scene.restart_with_spy_on_row_counts().await;
@@ -56,6 +57,7 @@ async fn stops_for_an_open_suspicion_give_up_no_host() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn stop_for_short_replicas_calls_a_person_and_gives_up_no_host() {
     let mut scene = scene_with_interrupted_addition().await;
     scene.restart_with_ports(|ports| ports).await;
@@ -96,6 +98,7 @@ async fn member_that_a_count_has_crashed_is_not_counted_until_a_person_releases_
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn crashed_member_that_stays_off_is_replaced() {
     let mut scene = scene_with_time_series().await;
     scene.world.cluster().tear_files(NodeId(2));

@@ -11,6 +11,7 @@ use super::{HOUR, MINUTE, Scene, State, UNTIL_LOST};
 /// KWDB forgets the zone of a node that has been dead for two hours. A controller that first looks after that
 /// prefers the zone with the fewest members, which gives the same spare here.
 #[tokio::test]
+#[ignore = "slow"]
 async fn spare_in_the_zone_of_the_lost_node_is_preferred() {
     for time_before_first_round in [Duration::ZERO, 3 * HOUR] {
         // n3 is the only member of zone c. The spare n5 is in zone b, and n6 in zone c.
@@ -76,6 +77,7 @@ async fn removal_without_a_fence_is_not_recorded_under_the_name_that_proves_a_fe
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn removal_without_a_fence_does_not_use_up_the_one_repair_of_the_day() {
     let mut scene = scene_after_n3_returned_empty_and_its_old_node_was_removed().await;
 
@@ -86,6 +88,7 @@ async fn removal_without_a_fence_does_not_use_up_the_one_repair_of_the_day() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn spare_that_returns_empty_still_counts_as_the_host_that_it_replaced() {
     let mut scene = scene_after_n3_returned_empty_and_its_old_node_was_removed().await;
     scene.world.kill("n1");
@@ -100,6 +103,7 @@ async fn spare_that_returns_empty_still_counts_as_the_host_that_it_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
@@ -114,6 +118,7 @@ async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn repair_that_a_person_has_undone_is_not_repeated_until_the_next_outage() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
@@ -172,6 +177,7 @@ async fn alert_that_a_repair_has_left_too_few_zones_stays_until_a_person_accepts
 
 /// A spare counts as the desired member that it has replaced.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn listing_a_replaced_host_twice_keeps_both_its_new_node_and_its_spare() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");

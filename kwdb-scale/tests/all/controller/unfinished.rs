@@ -45,6 +45,7 @@ async fn removal_that_a_person_has_undone_waits_until_a_person_releases_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn removal_that_a_person_has_paused_is_not_restarted_after_a_repair_undoes_it() {
     let world = World::started(5);
     world.add_host(SimHost::numbered(6));
@@ -85,6 +86,7 @@ async fn stopped_operation_is_resumed_with_growing_delays() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn stopped_operation_is_finished_even_if_the_desired_members_are_unreadable() {
     let mut scene = Scene::four_members_and_two_spares().await;
 

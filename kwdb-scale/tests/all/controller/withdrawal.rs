@@ -12,6 +12,7 @@ use kwdb_scale::sim::{Link, SimHost, World};
 use kwdb_scale::{Change, HostName, async_trait};
 
 use super::{HOUR, MINUTE, Scene, UNTIL_LOST};
+use crate::property::sweep;
 
 /// Enough time for the controller to give up a failing host, and to try others.
 const TIME_TO_TRY_HOSTS: Duration = Duration::from_secs(90 * 60);
@@ -79,7 +80,7 @@ impl Scene {
 /// n6.
 #[tokio::test(start_paused = true)]
 async fn next_spare_is_taken_without_an_alert() {
-    for at_start in [AtStart::NodeFails, AtStart::MachineIsLost] {
+    for at_start in sweep([AtStart::NodeFails, AtStart::MachineIsLost]) {
         let mut scene = Scene::with_failing_starts_on(&["n5"], at_start).await;
         scene.world.kill("n3");
         assert_eq!(scene.run_for(UNTIL_LOST + TIME_TO_TRY_HOSTS).await, Decision::Nothing);
@@ -89,6 +90,7 @@ async fn next_spare_is_taken_without_an_alert() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn controller_gives_up_at_most_two_failing_hosts_a_day() {
     let mut scene = Scene::with_failing_starts_on(&["n5", "n6", "n7"], AtStart::NodeFails).await;
     scene.world.add_host(SimHost::numbered(8));

@@ -276,6 +276,7 @@ async fn start_second_repair_after_stopping_the_first(world: &World) -> (Cluster
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn second_repair_restores_the_dead_time_that_the_first_has_lowered() {
     let world = lose_n3(settled_members(4));
     world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();

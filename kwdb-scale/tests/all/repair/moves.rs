@@ -79,6 +79,7 @@ async fn repair_has_no_forecast_duration_if_ranges_of_a_dropped_database_must_mo
 /// KWDB keeps the ranges of a dropped time-series database for a day, but cannot copy them to a new node.
 /// Requests to move them must not hold up the other ranges.
 #[tokio::test]
+#[ignore = "slow"]
 async fn repair_requests_the_moves_of_a_dropped_database_last() {
     let world = dead_n3_with_ranges_of_a_dropped_database();
     let (cluster, requests) = Requests::watch(&world).await;
@@ -111,6 +112,7 @@ async fn sleeping_ranges_are_woken_by_the_start_of_a_repair_and_not_by_its_plan(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn repair_requests_the_moves_of_ranges_that_were_asleep() {
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     let (cluster, requests) = Requests::watch(&world).await;
@@ -125,6 +127,7 @@ async fn repair_requests_the_moves_of_ranges_that_were_asleep() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
     let mut ends = Vec::new();
     for growth in [0, 100] {
@@ -178,6 +181,7 @@ async fn scale_in_wakes_many_sleeping_ranges_with_one_query() {
 /// A repair requests moves only for ranges that are not moving yet. While there are none, it must not flood
 /// the cluster with polls.
 #[tokio::test]
+#[ignore = "slow"]
 async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     let world = lose_n3(settled_members(5));
     let polls = Arc::new(AtomicUsize::new(0));

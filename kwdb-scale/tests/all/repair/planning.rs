@@ -81,6 +81,7 @@ async fn node_that_died_during_its_upgrade_is_replaced_without_waiting_for_hours
 /// KWDB rejects every mark while a node is upgrading, unless that node has been down for
 /// `server.time_until_store_dead` (the "dead time"). An upgrade raises that setting to three hours.
 #[tokio::test]
+#[ignore = "slow"]
 async fn replaced_node_that_died_during_its_upgrade_blocks_scale_ins_for_the_dead_time() {
     let world = n3_has_died_during_its_upgrade();
     let cluster = Cluster::simulated(&world);

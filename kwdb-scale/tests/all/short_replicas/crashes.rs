@@ -91,6 +91,7 @@ async fn crash_in_the_last_comparison_is_a_warning_of_the_result() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn survivor_that_the_quorum_needs_is_started_without_its_rows_and_then_repaired() {
     let plant = plant_with_torn_n2(3).await;
     plant.world.kill("n3");

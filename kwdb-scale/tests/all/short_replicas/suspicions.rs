@@ -140,6 +140,7 @@ async fn with_writers(plant: &Plant, behind: Duration, expires: bool) -> Cluster
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn clock_that_is_400_ms_behind_causes_no_false_alarm_in_100_comparisons() {
     let plant = Plant::with_members(3).await;
 

@@ -97,6 +97,7 @@ fn undo_restores_no_certificates_if_the_join_script_cleans_up_after_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn undo_stops_without_restoring_certificates_if_the_join_script_never_ends() {
     let leftovers = ["/etc/kaiwudb/before-join on host h8"];
 

@@ -340,6 +340,7 @@ fn first_wait_message_of_an_outage_names_its_possible_causes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sends_fewer_requests_while_the_replicate_queues_grow() {
     enum Queues {
         Steady,

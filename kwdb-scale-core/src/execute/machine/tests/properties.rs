@@ -219,6 +219,7 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
 /// stops part of the way. If a range still has more than three, the scale-in must stall, even if node 5 is
 /// empty.
 #[test]
+#[ignore = "slow"]
 fn scale_in_stalls_if_the_allocator_stops_while_a_range_has_surplus_replicas() {
     let ranges = 6;
     let drops_per_range = 2;

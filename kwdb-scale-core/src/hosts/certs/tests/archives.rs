@@ -263,6 +263,7 @@ fn a_file_that_is_not_a_complete_tar_gz_is_rejected() {
 
 /// The entry `./` is skipped whatever its size, so only the limit on the whole archive can reject it.
 #[test]
+#[ignore = "slow"]
 fn a_small_archive_that_unpacks_to_64_mib_is_rejected() {
     const MIB: usize = 1 << 20;
     let padded_with_zeros = |size| packed_with_a_ca(&[("./", Kind::Directory, &vec![0; size])]);

@@ -4,6 +4,7 @@ use super::*;
 use crate::hosts::kwbase::{Authority, Kwbase};
 use crate::ports::{CertificateControl as _, CertifyHost};
 use crate::request::Certificates;
+use crate::testing::property::sweep;
 
 fn kwbase(machine: &Machine, transport: LocalShell) -> Kwbase<LocalShell> {
     let kwbase = Kwbase::new(Arc::new(transport), [machine.host.clone()]).unwrap();
@@ -110,7 +111,7 @@ fn bad_node_keys() -> Vec<(String, &'static str)> {
 /// kwbase does not start with a key that is invalid or belongs to another certificate.
 #[tokio::test]
 async fn certificates_with_a_bad_key_are_not_installed() {
-    for (bad_key, words) in bad_node_keys() {
+    for (bad_key, words) in sweep(bad_node_keys()) {
         for method in [Certificates::Issue, Certificates::Archive] {
             let machine = Machine::new("bad key issued");
             let kwbase = kwbase(&machine, LocalShell::default());
@@ -134,7 +135,7 @@ async fn certificates_with_a_bad_key_are_not_installed() {
 
 #[tokio::test]
 async fn a_key_that_goes_bad_after_its_installation_is_a_fault() {
-    for (bad_key, words) in bad_node_keys() {
+    for (bad_key, words) in sweep(bad_node_keys()) {
         for method in [Certificates::Issue, Certificates::Archive] {
             let machine = Machine::new("key goes bad");
             let kwbase = kwbase(&machine, LocalShell::default());
@@ -239,7 +240,7 @@ fn disconnecting_in(action: &'static str) -> Arc<LocalShell> {
 /// A connection that is lost while keys are generated leaves none of them behind, with any `sh`.
 #[tokio::test]
 async fn a_lost_connection_leaves_no_temporary_keys() {
-    for shell in ["dash", "bash", "busybox"] {
+    for shell in sweep(["dash", "bash", "busybox"]) {
         let Some(mut machine) = machine_whose_sh_is(shell) else { continue };
 
         let order = order(&["10.0.0.5"]);

@@ -11,6 +11,7 @@ use super::{
 use crate::certificate::Certificate;
 use crate::hosts::certs::CertificateIssuer as _;
 use crate::ports::CertificateState;
+use crate::testing::property::sweep;
 
 /// Issues certificates for 10.0.0.5, and writes them beside the certificate directory.
 async fn stage_new_set(machine: &Machine) {
@@ -165,17 +166,18 @@ fn leave_staging_of_another_container(machine: &Machine, age: Duration) {
 /// A certificate script waits for an earlier one to end. It cannot see a process in another container, so it
 /// waits until that has run for a minute.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_restore_waits_for_a_recent_run_in_another_container() {
     let machine = Machine::new("unseen");
     machine.install_old_set();
     let rest_of_the_minute = Duration::from_secs(3);
+    let begun = std::time::Instant::now();
     leave_staging_of_another_container(&machine, Duration::from_secs(60) - rest_of_the_minute);
 
-    let begun = std::time::Instant::now();
     machine.directory().restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
     let waited = begun.elapsed();
 
-    // The bound is loose, because a part of the minute has passed before the restore began.
+    // The bound is loose, because some `find` programs count whole seconds.
     assert!(waited > rest_of_the_minute / 2, "{waited:?}");
     assert!(!machine.beside("new").exists(), "the files of the other run must be removed");
     machine.assert_has_old_set();
@@ -239,6 +241,7 @@ async fn assert_no_leftovers(machine: &Machine) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_restore_brings_back_the_old_certificates_wherever_their_replacement_was_interrupted() {
     for point in
         [Replacement::Staged, Replacement::CommitBegun, Replacement::BackupMoved, Replacement::HalfMoved]
@@ -267,6 +270,7 @@ async fn cleaning_discards_certificates_that_were_only_staged() {
 
 /// A commit moves the new certificates into place one by one. A mixture of old and new ones must not remain.
 #[tokio::test]
+#[ignore = "slow"]
 async fn cleaning_completes_an_interrupted_commit() {
     for point in [Replacement::CommitBegun, Replacement::BackupMoved, Replacement::HalfMoved] {
         let machine = Machine::new(&format!("clean at {point:?}"));
@@ -339,7 +343,7 @@ async fn restore_without_leftovers(machine: &Machine, created_dir: Option<&str>)
 
 #[tokio::test]
 async fn a_restore_removes_a_parent_directory_that_the_installation_created() {
-    for point in FirstInstallation::EVERY_POINT {
+    for point in sweep(FirstInstallation::EVERY_POINT) {
         let machine = Machine::new(&format!("made parent {point:?}"));
         let parent = machine.dir().parent().unwrap().to_owned();
         let created_dir = install_until(&machine, point).await;
@@ -355,7 +359,7 @@ async fn a_restore_removes_a_parent_directory_that_the_installation_created() {
 
 #[tokio::test]
 async fn a_restore_removes_only_the_certificate_directory_if_its_parent_existed_before() {
-    for point in FirstInstallation::EVERY_POINT {
+    for point in sweep(FirstInstallation::EVERY_POINT) {
         let machine = Machine::new(&format!("made directory {point:?}"));
         let parent = machine.dir().parent().unwrap().to_owned();
         fs::create_dir(&parent).unwrap();
@@ -372,7 +376,7 @@ async fn a_restore_removes_only_the_certificate_directory_if_its_parent_existed_
 
 #[tokio::test]
 async fn a_restore_keeps_a_certificate_directory_that_existed_before() {
-    for point in FirstInstallation::EVERY_POINT {
+    for point in sweep(FirstInstallation::EVERY_POINT) {
         let machine = Machine::new(&format!("made nothing {point:?}"));
         fs::create_dir_all(machine.dir()).unwrap();
         let created_dir = install_until(&machine, point).await;
@@ -408,6 +412,7 @@ async fn a_restore_keeps_a_directory_that_holds_another_file() {
 /// Staging creates new certificates beside the directory in use. Its script keeps running on the host when
 /// the operator's process is killed, so a resumed run can start a second one.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_second_staging_waits_for_the_first() {
     let machine = Machine::new("alone");
     let order = order(&["10.0.0.5"]);

@@ -40,7 +40,7 @@ const DEFAULT_OWNER: &str = "";
 const NO_CREATED_DIR: Option<&str> = None;
 
 const TAG: &str = "20260101T000000Z-1a2b3c4d-1";
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(300);
 
 const FAKE_KEY: &str = "-----BEGIN RSA PRIVATE KEY-----
 c2VjcmV0

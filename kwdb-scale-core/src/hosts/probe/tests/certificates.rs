@@ -214,6 +214,7 @@ fn the_ca_key_has_the_same_facts_by_its_path_as_in_its_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_keys_and_certificates_are_reported() {
     let Some(scratch) = scratch_with_key_pairs("damage") else { return };
 

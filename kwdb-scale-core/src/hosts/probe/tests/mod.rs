@@ -12,6 +12,7 @@ use super::read::{Report, RoundTrip, read};
 use super::*;
 use crate::fact::Fact;
 use crate::host_facts::*;
+use crate::testing::property::sweep;
 use crate::testing::shellcheck;
 use crate::topology::StartMode;
 
@@ -117,7 +118,7 @@ pub(super) fn shells() -> Vec<Vec<&'static str>> {
         }
         there
     };
-    all.iter().filter(there).map(|words| words.to_vec()).collect()
+    sweep(all.iter().filter(there)).map(|words| words.to_vec()).collect()
 }
 
 /// Runs the probe, and returns its standard output and error. `home` becomes `HOME`, and its `bin` is first
