@@ -216,6 +216,8 @@ pub(crate) enum Interruption {
     Crash,
     Shutdown,
     StopRequest,
+    /// The stop follows while the shutdown waits, if it does.
+    ShutdownThenStop,
     PauseRequest,
     UndoRequest,
     /// Every append fails until the run has ended.

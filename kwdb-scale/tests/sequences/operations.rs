@@ -306,6 +306,13 @@ impl Scene {
             }
             Interruption::StopRequest => drop(operation.stop().await),
             Interruption::Shutdown => drop(operation.shutdown().await),
+            Interruption::ShutdownThenStop => {
+                let stop = async {
+                    tokio::task::yield_now().await;
+                    operation.stop().await
+                };
+                drop(tokio::join!(biased; operation.shutdown(), stop));
+            }
             Interruption::PauseRequest => {
                 if operation.suspend().is_ok() {
                     self.hold(&operation.id(), hold);

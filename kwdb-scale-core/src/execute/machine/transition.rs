@@ -54,7 +54,7 @@ impl Transition<'_> {
             Event::Woke => self.wake(),
             Event::Looked(looked) => self.evaluate_poll(&looked),
             Event::Acted(result) => self.finish_action(result),
-            Event::Cancel(Cancel::Leave) => self.halt(Halt::Stop),
+            Event::Cancel(Cancel::Leave) => self.request_halt(Halt::Stop),
             Event::Cancel(Cancel::Undo) => self.undo(),
         }
     }
@@ -62,7 +62,7 @@ impl Transition<'_> {
     pub(super) fn shut_down(&mut self) {
         if !self.state.has_ended() {
             self.accept_due_pause();
-            self.halt(Halt::Shutdown);
+            self.request_halt(Halt::Shutdown);
         }
     }
 
@@ -78,15 +78,20 @@ impl Transition<'_> {
         self.state.ending.course = Course::Pause { since: Some(self.at) };
     }
 
-    /// Ends the run on the caller's request. While ranges drop replicas, a first request is only noted, so
-    /// that the guard keeps watching. A second one ends the run at once.
-    fn halt(&mut self, halt: Halt) {
-        let is_first = self.state.ending.halt.is_none();
+    /// While ranges drop replicas, a request is only noted, so that the guard keeps watching. Only a second
+    /// stop ends the run at once.
+    fn request_halt(&mut self, halt: Halt) {
+        let is_second_stop = self.state.ending.halt == Some(Halt::Stop);
         self.state.ending.halt = Some(halt);
-        if is_first && !exit::may_leave(self.state, &Verdict::Again, self.at) {
-            return self.poll();
-        }
 
+        if is_second_stop || exit::may_leave(self.state, &Verdict::Again, self.at) {
+            self.halt(halt);
+        } else {
+            self.poll();
+        }
+    }
+
+    fn halt(&mut self, halt: Halt) {
         match halt {
             Halt::Shutdown => {
                 self.stop(Stopped::new(
@@ -94,19 +99,16 @@ impl Transition<'_> {
                     "its process is shutting down, without an undo",
                 ));
             }
-            Halt::Stop => {
+            Halt::Stop | Halt::ShutdownThenUndo => {
                 self.record(Record::CancelAsked { how: Cancel::Leave });
                 self.stop(Stopped::new(StopReason::Cancelled, "on request, without an undo"));
             }
         }
     }
 
-    /// Handles the caller's request for an undo.
     fn undo(&mut self) {
-        // If the run is also about to end for a shutdown, treat that as a stop by a person, so that only a
-        // person resumes the operation.
-        if let Some(halt) = &mut self.state.ending.halt {
-            *halt = Halt::Stop;
+        if self.state.ending.halt == Some(Halt::Shutdown) {
+            self.state.ending.halt = Some(Halt::ShutdownThenUndo);
         }
 
         if self.state.ending.is_undoing() {

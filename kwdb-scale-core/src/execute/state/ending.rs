@@ -36,6 +36,9 @@ pub(in crate::execute) enum Halt {
     /// A person has asked, so only a person resumes the operation.
     Stop,
     Shutdown,
+    /// A person has asked for an undo since the shutdown. So only a person resumes the operation, although
+    /// nobody has asked for a stop yet.
+    ShutdownThenUndo,
 }
 
 impl Ending {

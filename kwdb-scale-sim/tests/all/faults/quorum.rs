@@ -315,8 +315,11 @@ async fn dead_leaving_node_is_not_recommissioned() {
     assert!(is_marked(&trial.world.cluster(), NodeId(5)));
 }
 
-/// Runs until node 5 is marked, then sends `Cancel::Leave` `times` times.
-async fn cancel_after_mark(scene: &Scene, queue: Queue, times: u32) -> (Trial, TestJournal, End) {
+type Request = fn(&Canceller);
+const STOP: Request = |canceller| canceller.cancel(Cancel::Leave);
+
+/// Runs until node 5 is marked, and then makes each request in turn.
+async fn cancel_after_mark(scene: &Scene, queue: Queue, requests: &[Request]) -> (Trial, TestJournal, End) {
     let trial = scene.new_trial();
     let journal = TestJournal::default();
     let mut operation = Operation::begin(trial.plan.clone(), ports(&trial, &journal, queue)).await.unwrap();
@@ -326,8 +329,8 @@ async fn cancel_after_mark(scene: &Scene, queue: Queue, times: u32) -> (Trial, T
         assert_eq!(run_until(&mut operation, &trial.world, next).await, None, "the operation ended early");
     }
 
-    for _ in 0..times {
-        canceller.cancel(Cancel::Leave);
+    for request in requests {
+        request(&canceller);
         let next = trial.world.now() + Duration::from_millis(10);
         if let Some(end) = run_until(&mut operation, &trial.world, next).await {
             return (trial, journal, end);
@@ -347,12 +350,11 @@ fn count_ranges_above_three_replicas(world: &World) -> usize {
 #[ignore = "slow"]
 async fn first_cancel_waits_until_the_ranges_have_shrunk() {
     let scene = Scene::remove_one_of_five().await;
-    let cancels = 1;
 
     // The ranges shrink quickly if the operation can use KWDB's replicate queue, and slowly otherwise.
     for queue in [Queue::Available, Queue::Missing] {
         let case = format!("queue {queue:?}");
-        let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
+        let (mut trial, journal, end) = cancel_after_mark(&scene, queue, &[STOP]).await;
 
         assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");
         let shrinking = count_ranges_above_three_replicas(&trial.world);
@@ -368,13 +370,25 @@ async fn first_cancel_waits_until_the_ranges_have_shrunk() {
 #[tokio::test]
 async fn second_cancel_exits_while_ranges_still_shrink() {
     let scene = Scene::remove_one_of_five().await;
-    let cancels = 2;
 
-    let (mut trial, journal, end) = cancel_after_mark(&scene, Queue::Missing, cancels).await;
+    let (mut trial, journal, end) = cancel_after_mark(&scene, Queue::Missing, &[STOP, STOP]).await;
 
     assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{end:?}");
     assert!(count_ranges_above_three_replicas(&trial.world) > 0, "it must not wait");
 
     let end = trial.resume(&journal).await;
     trial.assert_done(&end, "cancelled twice");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn shutdown_and_one_stop_wait_until_the_ranges_have_shrunk() {
+    let scene = Scene::remove_one_of_five().await;
+
+    for requests in [[Canceller::shutdown, STOP], [STOP, Canceller::shutdown]] {
+        let (trial, _, end) = cancel_after_mark(&scene, Queue::Missing, &requests).await;
+
+        assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{end:?}");
+        assert_eq!(count_ranges_above_three_replicas(&trial.world), 0);
+    }
 }
