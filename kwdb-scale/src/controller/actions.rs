@@ -120,7 +120,7 @@ impl Controller {
         let cluster = self.cluster.clone();
         let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
             self.fence_under_lock(&*lock, appraisal, node, host, route).await?;
-            self.memory.last_fence = only_death(&appraisal.observation).map(|death| (death, self.now()));
+            self.memory.last_fenced_death = only_death(&appraisal.observation);
 
             // A node that has outlived its fence must fail the repair before the journal is written, because
             // all controllers take that as proof that the machine is off. The preflight repeats the other
@@ -136,23 +136,25 @@ impl Controller {
     /// Finishes the scale-in `id`, which has emptied `node` but cannot reach its host to confirm that it has
     /// stopped. Fences that machine, and resumes the operation with the node declared gone.
     pub(super) async fn finish_removal(
-        &self,
+        &mut self,
         appraisal: &Appraisal,
         id: &str,
         node: NodeId,
         host: &HostName,
     ) -> Result<Operation, Error> {
+        let cluster = self.cluster.clone();
+
         // `Route::Trusted` assumes that the host's `transport` and `ssh` keys lead to the right machine.
         let fence = |lock: Arc<HeldLock>| {
             async move { self.fence_under_lock(&*lock, appraisal, node, host, Route::Trusted).await }.boxed()
         };
         let options = appraisal.resume_options().gone([node]);
-        self.cluster.run_again_after(appraisal.operation(id)?, None, options, Box::new(fence)).await
+        cluster.run_again_after(appraisal.operation(id)?, None, options, Box::new(fence)).await
     }
 
     /// Switches a machine off, unless the journals have changed or its maintenance has begun meanwhile.
     async fn fence_under_lock(
-        &self,
+        &mut self,
         lock: &dyn LockGuard,
         appraisal: &Appraisal,
         node: NodeId,
@@ -166,7 +168,11 @@ impl Controller {
 
         let overview = self.overview(&appraisal.observation, &appraisal.history);
         service::must_not_be_in_maintenance(&*self.platform, &overview, host).await?;
-        repair::fence(&self.cluster, &**fence, lock, &appraisal.observation, node, host, route).await
+        repair::fence(&self.cluster, &**fence, lock, &appraisal.observation, node, host, route).await?;
+
+        let now = self.now();
+        self.memory.fenced_at.insert(node, now);
+        Ok(())
     }
 
     /// Returns `planned`, but replaces its error with `Outdated` if the journals have changed. A faster

@@ -35,7 +35,10 @@ pub(super) struct Memory {
     pub(super) maintenance: BTreeSet<HostName>,
     /// The localities of the spares that were inspected.
     pub(super) localities: BTreeMap<HostName, Locality>,
-    pub(super) last_fence: Option<(Death, Timestamp)>,
+    /// When this instance last fenced the machine of each node. A fence is in no journal until its operation
+    /// has begun.
+    pub(super) fenced_at: BTreeMap<NodeId, Timestamp>,
+    pub(super) last_fenced_death: Option<Death>,
     /// The time since which each of these nodes has been due to go: it is live and missing from every list,
     /// or emptied and silent.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
@@ -174,7 +177,7 @@ impl Memory {
     }
 
     pub(super) fn has_fenced(&self, death: Death) -> bool {
-        self.last_fence.is_some_and(|(fenced, _)| fenced == death)
+        self.last_fenced_death == Some(death)
     }
 
     /// Records since when each of `nodes` has been due to go, and forgets all others.

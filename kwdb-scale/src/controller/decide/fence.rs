@@ -6,7 +6,7 @@ use kwdb_scale_core::topology::NodeId;
 
 use super::Situation;
 use crate::controller::Objection;
-use crate::controller::limits::{DAY, later};
+use crate::controller::limits::DAY;
 use crate::controller::memory::only_death;
 
 /// The warnings that keep the machine of a running node on.
@@ -57,16 +57,7 @@ impl Situation<'_> {
     pub(super) fn earlier_fences(&self) -> Fences {
         let Some(death) = only_death(self.observation) else { return Fences::default() };
 
-        let mut fenced = self.fenced_within(7 * DAY);
-
-        // A fence has no journal if its repair has not begun.
-        if let Some((last, at)) = self.memory.last_fence
-            && self.memory.now < later(at, 7 * DAY)
-        {
-            fenced.insert(last.node);
-        }
-
-        let other = fenced.into_iter().find(|node| *node != death.node);
+        let other = self.fenced_within(7 * DAY).into_iter().find(|node| *node != death.node);
         Fences { include_own: self.is_fenced(death), other }
     }
 }

@@ -101,7 +101,8 @@ impl Situation<'_> {
     /// count anew.
     pub(super) fn fenced_within(&self, period: Duration) -> BTreeSet<NodeId> {
         let recent = self.history.operations().filter(|past| self.now < later(past.last_progress(), period));
-        recent.flat_map(fenced_nodes).collect()
+        let remembered = self.memory.fenced_at.iter().filter(|(_, at)| self.memory.now < later(**at, period));
+        recent.flat_map(fenced_nodes).chain(remembered.map(|(node, _)| *node)).collect()
     }
 
     /// Returns the operations that count against today's budgets.

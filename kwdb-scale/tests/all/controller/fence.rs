@@ -382,8 +382,28 @@ async fn failed_fence_of_one_node_blocks_the_fence_of_another() {
 
     // Later, n2 is cut off. It is not fenced, because the attempt on node 3 was less than seven days ago.
     scene.world.heal();
-    scene.world.advance(2 * HOUR);
+    scene.world.advance(25 * HOUR);
     scene.world.cut_off("n2");
     scene.run_until_a_round_fails().await;
     assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn fence_whose_repair_never_began_uses_up_the_budget_of_the_day() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    let world = scene.world.clone();
+    let store = scene.store.connect();
+    let fail_store = move || store.fail_during(world.now()..world.now() + 10 * MINUTE);
+    scene.site.state().after_fence = Some(Box::new(fail_store));
+
+    scene.world.kill("n2");
+    scene.run_until_a_round_fails().await;
+    assert!(scene.world.restart("n2"));
+    scene.run_for(HOUR).await;
+    assert_eq!(scene.count_operations().await, 0);
+
+    scene.world.kill("n3");
+    assert_eq!(scene.run_for(2 * HOUR).await, Decision::CallPerson(Alert::TooManyRepairs("n3".into())));
+    assert_eq!(scene.fenced_hosts(), "n2");
 }
