@@ -136,6 +136,12 @@ fn complete_from_scan(mut light: Observation, scan: &Observation) -> Option<Obse
         }
         node.class = scanned.class;
         node.replicas = scanned.replicas.clone();
+
+        // A removed node's address is only in its status row, which a gateway that is cut off cannot read.
+        // Without it, the spare that has replaced the node would stand for no host.
+        if node.address.known().is_none() && node.class == NodeClass::Removed {
+            node.address = scanned.address.clone();
+        }
     }
 
     // A node that is being upgraded is unavailable whether or not it runs, so the loop above misses its death

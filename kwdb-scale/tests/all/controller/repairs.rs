@@ -1,11 +1,16 @@
 //! When the controller replaces a lost node, and when it leaves that to a person.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kwdb_scale::NodeId;
 use kwdb_scale::controller::{Alert, Decision, Wait};
+use kwdb_scale::core::ports::{FactSource, PortError, PortErrorKind, Ports};
+use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, Link, SimHost, World};
+use kwdb_scale::{Address, async_trait};
 
 use super::{HOUR, MINUTE, Part, Scene, UNTIL_LOST, limits};
 
@@ -232,4 +237,41 @@ async fn mistyped_spare_is_an_alert_before_it_is_needed() {
     scene.site.state().spares = vec!["n55"];
     assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
     assert_eq!(scene.controller.alerts(), [Alert::UnknownSpare("n55".into())]);
+}
+
+/// Answers as a gateway that has just been cut off: from gossip, but not from the table of the stores.
+#[derive(Debug)]
+struct LosesStores {
+    inner: Arc<dyn FactSource>,
+    is_cut_off: AtomicBool,
+}
+
+#[async_trait]
+impl FactSource for LosesStores {
+    fn seeds(&self) -> Vec<Address> {
+        self.inner.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        if *query == Query::Stores && self.is_cut_off.load(Ordering::Relaxed) {
+            return Err(PortError::new(PortErrorKind::Deadline, "no answer"));
+        }
+        self.inner.fetch(gateway, query).await
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn spare_keeps_its_place_while_the_address_of_the_removed_node_is_unreadable() {
+    let mut scene = scene_after_n6_has_replaced_n3().await;
+    // Gossip forgets n3 after two hours.
+    scene.world.advance(2 * HOUR);
+    let facts = Arc::new(LosesStores { inner: scene.world.ports().facts, is_cut_off: false.into() });
+    let port = facts.clone();
+    scene.restart_with_ports(move |ports| Ports { facts: port.clone(), ..ports }).await;
+    assert_eq!(scene.run_for(4 * MINUTE).await, Decision::Nothing);
+
+    facts.is_cut_off.store(true, Ordering::Relaxed);
+
+    assert_eq!(scene.controller.round().await.unwrap(), Decision::Nothing);
 }
