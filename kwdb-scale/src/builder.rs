@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, catalogue};
 use kwdb_scale_core::certs::CertificateIssuer;
 use kwdb_scale_core::execute::Ports;
+use kwdb_scale_core::kwbase::TrySudo;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{HostTransport, Journals, SharedStore};
@@ -134,6 +135,13 @@ impl ClusterBuilder {
             supplied: self.supplied.clone(),
             ..Self::new(ClusterSpec::default())
         }
+    }
+
+    /// Sets when reading a host tries sudo, although the host's configuration does not enable it.
+    #[doc(hidden)]
+    pub fn trying_sudo(mut self, when: TrySudo) -> Self {
+        self.supplied.try_sudo = when;
+        self
     }
 
     pub(crate) fn with_spec(self, spec: ClusterSpec) -> Self {

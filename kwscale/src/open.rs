@@ -22,8 +22,15 @@ pub(crate) async fn open(global: &Global) -> Result<Cluster, Failure> {
 
 /// Like [`open`], but uses the journal directory of `--journal` if that names one.
 pub(crate) async fn open_with(global: &Global, given: Option<&Path>) -> Result<Cluster, Failure> {
-    let Some(directory) = given.and_then(directory_of) else { return open(global).await };
-    Ok(ClusterBuilder::read(&global.cluster)?.journals_in(directory).build().await?)
+    Ok(builder_with(global, given)?.build().await?)
+}
+
+pub(crate) fn builder_with(global: &Global, given: Option<&Path>) -> Result<ClusterBuilder, Failure> {
+    let builder = ClusterBuilder::read(&global.cluster)?;
+    Ok(match given.and_then(directory_of) {
+        Some(directory) => builder.journals_in(directory),
+        None => builder,
+    })
 }
 
 /// The place of a cluster's journals, for messages and printed commands.

@@ -11,6 +11,8 @@ use crate::fact::Fact;
 use crate::start_command::compose;
 use crate::topology::{Address, StartMode};
 
+pub(crate) const SUDO_NOT_ASKED: &str = "it was not tried, because no fact needs root";
+
 /// The path at which KWDB's installer puts the program.
 pub const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
 /// The file in which KWDB's installer records the installation.
@@ -38,7 +40,8 @@ pub struct Machine {
     /// The user who runs commands there.
     pub user: Fact<String>,
     /// `true` if that user may become root without a password (`sudo -n true`). `false` if sudo is not
-    /// installed.
+    /// installed. It is unknown if no fact has needed root, because a host may count a refusal as a failed
+    /// login.
     pub sudo: Fact<bool>,
     /// The installer's [`MODE_FILE`]; `None` when there is none.
     pub installed: Fact<Option<Installed>>,
@@ -140,7 +143,9 @@ impl Machine {
         let mut lines = Vec::new();
         push_if_unknown(&mut lines, "operating system", &self.system);
         push_if_unknown(&mut lines, "user", &self.user);
-        push_if_unknown(&mut lines, "sudo", &self.sudo);
+        if self.sudo.why_unknown() != Some(SUDO_NOT_ASKED) {
+            push_if_unknown(&mut lines, "sudo", &self.sudo);
+        }
         push_if_unknown(&mut lines, MODE_FILE, &self.installed);
         push_if_unknown(&mut lines, NODE_FILE, &self.peers);
         push_if_unknown(&mut lines, "deploy.sh", &self.deploy_scripts);

@@ -22,6 +22,7 @@ pub(crate) use certificates::key_damage;
 pub use certificates::{
     AuthorityFacts, AuthorityKey, AuthorityKeyFile, CertificateDirectory, CertificateFile, KeyMatch,
 };
+pub(crate) use machine::SUDO_NOT_ASKED;
 pub use machine::{
     CONTAINER, ClockOffset, Container, DirectoryUse, FileSystem, InstallMethod, Installed, Leftover, Limit,
     Limits, Listener, MODE_FILE, Machine, NODE_FILE, NodeProcess, PROGRAM, Peers, ProcessState, Rights,

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use kwdb_scale_core::certificate::Certificate;
 use kwdb_scale_core::deploy::DeployScript;
 use kwdb_scale_core::execute::{JournalRecord, Ports};
-use kwdb_scale_core::kwbase::{Authority, Kwbase, KwbaseHost, quote};
+use kwdb_scale_core::kwbase::{Authority, Kwbase, KwbaseHost, TrySudo, quote};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Means, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
@@ -97,7 +97,8 @@ impl Access {
         let transport: Arc<dyn HostTransport> = Arc::new(transport);
         let authority = build_authority(&resolved, &supplied, credentials.as_ref(), &transport)
             .map_err(|e| spec_error(e.chain()))?;
-        let commands = build_commands(&resolved, transport, &sql, authority).map_err(spec_error)?;
+        let commands =
+            build_commands(&resolved, transport, &sql, authority, supplied.try_sudo).map_err(spec_error)?;
 
         Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved, supplied })))
     }
@@ -425,9 +426,11 @@ fn build_commands(
     transport: Arc<dyn HostTransport>,
     sql: &SqlSource,
     authority: Option<Authority>,
+    try_sudo: TrySudo,
 ) -> Result<Commands, String> {
     let mut kwbase = Kwbase::new(transport, resolved.hosts.clone())
         .map_err(|e| e.to_string())?
+        .trying_sudo(try_sudo)
         .with_clock(Arc::new(SystemClock::new()))
         .with_facts(Arc::new(sql.clone()));
     if let Some(control) = &resolved.control_host {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kwdb_scale_core::certs::CertificateIssuer;
+use kwdb_scale_core::kwbase::TrySudo;
 use kwdb_scale_core::ports::HostTransport;
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_sql::Secure;
@@ -16,4 +17,5 @@ pub(crate) struct Supplied {
     pub(crate) ssh: Option<kwdb_scale_ssh::SshConfig>,
     pub(crate) sudo_password: Option<Secret>,
     pub(crate) issuer: Option<Arc<dyn CertificateIssuer>>,
+    pub(crate) try_sudo: TrySudo,
 }

@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::network::{is_own_address, resolve};
 use crate::spec::{ClusterSpec, HostSpec, Transport};
 use host::HostDraft;
+use kwdb_scale_core::kwbase::TrySudo;
 
 /// Time limit for inspecting one host.
 const INSPECTION_DEADLINE: Duration = Duration::from_secs(20);
@@ -77,14 +78,15 @@ impl ClusterBuilder {
 
         // A first draft, from what the nodes report, is enough to log in to their hosts and inspect them.
         let first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
-        observation.hosts = inspect_hosts(inspector.with_host_access_only().with_spec(first.clone())).await;
+        let as_login = inspector.with_host_access_only().with_spec(first.clone());
+        observation.hosts = inspect_hosts(as_login.trying_sudo(TrySudo::Always)).await;
 
         // Inspect the hosts again to find the CA's key. That needs a second draft, because only the first
         // inspection shows whether sudo works, and where a container's certificates are on its machine.
         let mut second = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
         keep_inspected_hosts(&mut second.host, first.host, &observation);
         if second.cluster.secure && second.certificates.is_none() && !second.host.is_empty() {
-            let as_root = inspect_hosts(inspector.with_spec(second)).await;
+            let as_root = inspect_hosts(inspector.with_spec(second).trying_sudo(TrySudo::Never)).await;
             update_certificate_facts(&mut observation, &as_root);
         }
 

@@ -7,11 +7,12 @@ use kwdb_scale::{Cluster, RowStatus, Status};
 use kwdb_scale_core::kwbase::parse::StatusRow;
 use kwdb_scale_core::topology::HostName;
 use serde_json::{Value, json};
+use kwdb_scale_core::kwbase::TrySudo;
 
 use super::rows;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::{configured_journal_dir, open_with};
+use crate::open::{builder_with, configured_journal_dir, open_with};
 use crate::screen::Names;
 use crate::screen::deploy_status::{DeployStatus, print_deploy_statuses};
 use crate::screen::history::describe_running;
@@ -35,7 +36,8 @@ pub(crate) async fn status(
     extras: Extras,
     journal: Option<&Path>,
 ) -> Result<Exit, Failure> {
-    let cluster = open_with(global, journal).await?;
+    // People repeat this command, and a host may lock an account whose sudo is refused too often.
+    let cluster = builder_with(global, journal)?.trying_sudo(TrySudo::Never).build().await?;
     let mut overview = match Overview::read(global, journal, &cluster).await {
         Ok(overview) => overview,
         Err(e) => {

@@ -48,12 +48,11 @@ fn add_if_known<T>(out: &mut Section, name: &str, fact: &Fact<T>, show: impl FnO
 /// Facts that could not be read are listed at the end.
 fn add_machine_facts(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     add_if_known(out, "system", &machine.system, ToString::to_string);
-    if let Fact::Known(user) = &machine.user
-        && let Fact::Known(sudo) = machine.sudo
-    {
-        let privilege = if sudo { "may become root" } else { "may not become root" };
-        out.add_line("user", format!("{user}, {privilege}"));
-    }
+    add_if_known(out, "user", &machine.user, |user| match machine.sudo {
+        Fact::Known(true) => format!("{user}, may become root"),
+        Fact::Known(false) => format!("{user}, may not become root"),
+        Fact::Unknown(_) => user.clone(),
+    });
 
     add_if_known(out, "installed", &machine.installed, |i| {
         i.as_ref().map_or_else(|| "not by KWDB's installer".to_owned(), describe_installation)

@@ -3,7 +3,7 @@ archive() {
   if [ ! -e "$1" ] && [ ! -L "$1" ]; then emit Aabsent; return 0; fi
   if [ ! -f "$1" ]; then emit Aother; return 0; fi
   if [ ! -r "$1" ]; then
-    if bound sudo -n head -c 1 "$1" >/dev/null 2>&1; then as='sudo -n'; else emit Adenied; return 0; fi
+    if [ "${may_root:-yes}" = yes ] && bound sudo -n head -c 1 "$1" >/dev/null 2>&1; then as='sudo -n'; else emit Adenied; return 0; fi
   fi
   for tool in tar gzip; do
     command -v "$tool" >/dev/null 2>&1 || { emit Atools; return 0; }

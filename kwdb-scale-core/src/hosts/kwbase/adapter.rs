@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use super::authority::Authority;
 use super::cluster_name::ClusterName;
+use super::sudo::{self, SudoAnswers, TrySudo};
 use super::{clear, inspect, running, search, start_mode};
 use crate::fact::Fact;
 use crate::hosts::command::{
@@ -18,8 +19,8 @@ use crate::hosts::command::{
 };
 use crate::hosts::install::{self, Installer, Remote};
 use crate::hosts::owner;
-use crate::hosts::probe::ExtraScript;
 use crate::hosts::probe::read::{self, RoundTrip};
+use crate::hosts::probe::{ExtraScript, MayRoot};
 use crate::installation::{InstallAction, InstallHost, Installation};
 use crate::logout::Logout;
 use crate::ports::{
@@ -52,6 +53,7 @@ pub struct Kwbase<H: HostTransport + ?Sized> {
     /// The installation of each host that was last compared with its model. That is too slow for every part
     /// of a copy.
     verified: Arc<Mutex<BTreeMap<HostName, Installation>>>,
+    pub(super) sudo: SudoAnswers,
 }
 
 impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
@@ -65,6 +67,7 @@ impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
             cluster_name: self.cluster_name.clone(),
             logouts: self.logouts.clone(),
             verified: self.verified.clone(),
+            sudo: self.sudo.clone(),
         }
     }
 }
@@ -90,6 +93,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             cluster_name: ClusterName::default(),
             logouts: Arc::default(),
             verified: Arc::default(),
+            sudo: SudoAnswers::default(),
         })
     }
 
@@ -113,6 +117,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = Some(clock);
+        self
+    }
+
+    /// Sets when reading a host tries sudo.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trying_sudo(mut self, when: TrySudo) -> Self {
+        self.sudo.when = when;
         self
     }
 
@@ -404,7 +416,24 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         host: &KwbaseHost,
         also: Option<ExtraScript>,
     ) -> Result<read::Report, PortError> {
-        let question = inspect::question(host, self.ca_key_path_on(&host.name), also);
+        // The extra script is for `deploy.sh`, which does nothing without root.
+        let when_needed = self.sudo.when_needed(&host.name);
+        let at_first = if also.is_some() { when_needed } else { self.sudo.at_first(&host.name) };
+
+        let report = self.probe_once(host, also.clone(), at_first).await?;
+        if at_first != when_needed && sudo::lacks_root(host, &report) {
+            return self.probe_once(host, also, when_needed).await;
+        }
+        Ok(report)
+    }
+
+    async fn probe_once(
+        &self,
+        host: &KwbaseHost,
+        also: Option<ExtraScript>,
+        may_root: MayRoot,
+    ) -> Result<read::Report, PortError> {
+        let question = inspect::question(host, self.ca_key_path_on(&host.name), also, may_root);
 
         let now = || self.clock.as_ref().map(|clock| clock.now());
         if self.clock.is_some() {
@@ -427,7 +456,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
 
         let trip = sent.zip(now()).map(|(sent, answered)| RoundTrip { sent, answered });
-        Ok(read::read(&question, &output.stdout, &output.stderr, trip))
+        let report = read::read(&question, &output.stdout, &output.stderr, trip);
+        if may_root == MayRoot::Ask {
+            self.sudo.remember(&host.name, &report.machine.sudo);
+        }
+        Ok(report)
     }
 
     /// Returns the path of the CA's private key, if it is a file on this host.
@@ -661,7 +694,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     /// a packet filter refuses connections too.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if let Some(host) = self.host_of(node) {
-            let is_running = match self.run_script(host, running::check_argv(host), READ_TIMEOUT).await {
+            let argv = running::check_argv(host, self.sudo.when_needed(&host.name));
+            let is_running = match self.run_script(host, argv, READ_TIMEOUT).await {
                 Ok(output) => running::read_is_running(host, node, &output.stdout)?,
                 Err(e) if e.kind().is_transient() => return Ok(ProcessState::Unknown),
                 Err(e) => return Err(e),

@@ -7,7 +7,7 @@ use crate::host_facts::{DirectoryUse, HostFacts, Listener, Placement, same_path,
 use crate::hosts::command::{CommandLine, KwbaseHost, Security};
 use crate::hosts::owner;
 use crate::hosts::probe::read::Report;
-use crate::hosts::probe::{ExtraScript, Question};
+use crate::hosts::probe::{ExtraScript, MayRoot, Question};
 use crate::start_command::{Arguments, MemoryFlags, SharedFlags};
 use crate::topology::Address;
 use crate::version::Version;
@@ -30,6 +30,7 @@ pub(super) fn question(
     host: &KwbaseHost,
     authority_key: Option<&str>,
     also: Option<ExtraScript>,
+    may_root: MayRoot,
 ) -> Question {
     let stores = host.stores.iter().map(|s| (s.path.clone(), DirectoryUse::Store));
     let series = host.ts_store.iter().map(|dir| (dir.clone(), DirectoryUse::TimeSeries));
@@ -52,6 +53,7 @@ pub(super) fn question(
         authority_key: authority_key.map(str::to_owned),
         directories: stores.chain(series).chain(external).collect(),
         also,
+        may_root,
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) mod search;
 mod start;
 mod start_mode;
 mod stop;
+mod sudo;
 
 pub use crate::hosts::command::{
     BRPC_ADDR, CommandError, CommandLine, HTTP_PORT, HostError, KwbaseHost, PORT, PROGRAM,
@@ -41,3 +42,5 @@ pub use crate::hosts::command::{
 pub use adapter::Kwbase;
 pub(crate) use adapter::first_found;
 pub use authority::Authority;
+#[doc(hidden)]
+pub use sudo::TrySudo;

@@ -8,7 +8,7 @@ use crate::hosts::owner::{self, Owner};
 use crate::hosts::probe::items::Facts;
 use crate::hosts::probe::network::{addresses, listener, resolved_ips};
 use crate::hosts::probe::processes::{PROCESSES, command_lines};
-use crate::hosts::probe::{ADDRESSES, LISTENERS, NON_EMPTY_CHECK, SEES_ALL, sh, users};
+use crate::hosts::probe::{ADDRESSES, LISTENERS, MayRoot, NON_EMPTY_CHECK, SEES_ALL, sh, users};
 use crate::hosts::reply::Reply;
 use crate::ports::{PortError, PortErrorKind, StopNode};
 use crate::start_command::Arguments;
@@ -20,9 +20,18 @@ const SCRIPT: &str = include_str!("running.sh");
 
 /// Returns the command that checks if the host's node runs. It runs on the machine itself, which also sees
 /// the processes of its containers.
-pub(super) fn check_argv(host: &KwbaseHost) -> Vec<String> {
-    let mut argv: Vec<String> =
-        sh(&[ADDRESSES, NON_EMPTY_CHECK, LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
+pub(super) fn check_argv(host: &KwbaseHost, may_root: MayRoot) -> Vec<String> {
+    let mut argv: Vec<String> = sh(&[
+        may_root.assignment(),
+        ADDRESSES,
+        NON_EMPTY_CHECK,
+        LISTENERS,
+        SEES_ALL,
+        PROCESSES,
+        users::USERS,
+        SCRIPT,
+    ])
+    .into();
 
     // The script looks for locks on these directories.
     let directories = if node_sees_configured_paths(host) { host.data_directories() } else { Vec::new() };
@@ -244,7 +253,7 @@ kwdb-scale end"
         let mut child =
             node.args(["start", &store]).current_dir(dir.path()).stdin(Stdio::piped()).spawn().unwrap();
 
-        let argv = check_argv(&host());
+        let argv = check_argv(&host(), MayRoot::Ask);
         let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
@@ -322,6 +331,6 @@ kwdb-scale end";
     #[test]
     #[ignore = "needs shellcheck"]
     fn scripts_pass_shellcheck() {
-        shellcheck::lint_command(&check_argv(&host()));
+        shellcheck::lint_command(&check_argv(&host(), MayRoot::Ask));
     }
 }

@@ -3,7 +3,7 @@
 kind=$1 name=$2 engine=$3
 shift 3
 root= stores=
-[ "$(id -u)" = 0 ] || root='sudo -n'
+[ "$(id -u)" = 0 ] || [ "${may_root:-ask}" != ask ] || root='sudo -n'
 
 # Prints one line of the reply. Line breaks in the text become spaces.
 say() { printf 'kwdb-scale %s\n' "$(printf '%s' "$*" | tr '\n\r\t' '   ' | cut -c 1-4000)"; }

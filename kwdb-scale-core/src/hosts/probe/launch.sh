@@ -7,7 +7,7 @@ environment() {
     # systemd expands wildcards in the path.
     IFS=
     for path in $pattern; do
-      if text=$(environment_file "$path"); then emit "Kenvironment-file $text"; else emit "Kenvironment-denied $path"; fi
+      if text=$(environment_file "$path"); then emit "Kenvironment-file $text"; else emit "Kenvironment-denied $path"; emit 'Kneeds-root yes'; fi
     done
   done
 }
@@ -16,9 +16,9 @@ environment() {
 compose() {
   case $1 in *docker[-\ ]compose*) ;; *) return 0 ;; esac
   scripts=/etc/kaiwudb/script
-  ! text=$(environment_file $scripts/docker-compose.yml) || emit "Kcompose $text"
+  if text=$(environment_file $scripts/docker-compose.yml); then emit "Kcompose $text"; else emit 'Kneeds-root yes'; fi
   ! grep -qs -e '^[^#]*--join' $scripts/docker-compose.yml || emit "Kjoin-file $scripts/docker-compose.yml"
-  ! text=$(environment_file $scripts/kaiwudb_env) || emit "Kcompose-environment $text"
+  if text=$(environment_file $scripts/kaiwudb_env); then emit "Kcompose-environment $text"; else emit 'Kneeds-root yes'; fi
   for path in $scripts/.env "$scripts"/compose.y*ml "$scripts"/*compose.override.y*ml; do [ ! -e "$path" ] || emit "Kcompose-other $path"; done
 }
 

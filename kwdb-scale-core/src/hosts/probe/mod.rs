@@ -77,8 +77,28 @@ const FSTAB: &str = include_str!("fstab.sh");
 const CLOCK: &str = r#"emit "Kclock $(date +%s.%N)"
 "#;
 
-/// Sets `may_root` to `yes` if the user is root or has passwordless sudo.
+/// Settles `may_root`, which [`MayRoot::assignment`] has set: `yes` if the user is root or has passwordless
+/// sudo, and `no` if not. It stays `unasked` if only sudo could tell.
 const MAY_ROOT: &str = include_str!("may_root.sh");
+
+/// Says whether a script that only reads may try sudo.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum MayRoot {
+    Ask,
+    Unasked,
+    /// sudo has refused lately.
+    No,
+}
+
+impl MayRoot {
+    pub(crate) fn assignment(self) -> &'static str {
+        match self {
+            Self::Ask => "export may_root=ask\n",
+            Self::Unasked => "export may_root=unasked\n",
+            Self::No => "export may_root=no\n",
+        }
+    }
+}
 
 /// The outer part of the probe, which runs on the machine itself. Arguments: the container engines in one
 /// word, the name of the container, the name of the unit, the directory for a start's output (may be empty),
@@ -109,7 +129,7 @@ const END: &str = "emit E\n";
 /// An extra script that inspects the machine, within the probe or [alone](Self::alone).
 ///
 /// It may use `emit` to print an item, `bound` to limit the time of a command, and the variable `may_root`
-/// (`yes` or `no`).
+/// (`yes`, `no` or `unasked`).
 #[derive(Clone, Debug)]
 pub(crate) struct ExtraScript {
     /// The script.
@@ -130,7 +150,7 @@ impl ExtraScript {
 
     /// Returns the command that runs it without the probe.
     pub(crate) fn alone(self) -> Vec<String> {
-        let mut argv: Vec<String> = sh(&[MAY_ROOT, &self.script]).into();
+        let mut argv: Vec<String> = sh(&[MayRoot::Ask.assignment(), MAY_ROOT, &self.script]).into();
         argv.extend(self.arguments);
         argv
     }
@@ -171,6 +191,7 @@ pub(crate) struct Question {
     pub(crate) directories: Vec<(String, DirectoryUse)>,
     /// An extra script to run in the same command.
     pub(crate) also: Option<ExtraScript>,
+    pub(crate) may_root: MayRoot,
 }
 
 impl Question {
@@ -206,6 +227,7 @@ impl Question {
         let also = self.also.as_ref().map(ExtraScript::embedded_text).unwrap_or_default();
         let mut argv: Vec<String> = sh(&[
             CLOCK,
+            self.may_root.assignment(),
             MAY_ROOT,
             &also,
             RESTART_CHECK,

@@ -67,6 +67,8 @@ seen() {
   # If there is no daemon, sudo does not help.
   case $state in *'annot connect to'*) [ -S /var/run/docker.sock ] || return 1 ;; esac
   if [ "$may_root" = yes ]; then via='sudo -n'; inspect $via "$1"; return; fi
+  case $1:$state in docker:*[Nn]'o such '*) [ "$engines" = "$1" ] || return 1 ;; esac
+  emit 'Kneeds-root yes'
   case ${1##*/} in podman*) state="${state##*
 }; whether root has one cannot be seen without sudo" ;; esac
   return 1

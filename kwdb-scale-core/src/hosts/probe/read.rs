@@ -14,8 +14,8 @@ use super::{Question, users};
 use crate::fact::Fact;
 use crate::host_facts::{
     ClockOffset, Container, DirectoryUse, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits,
-    Listener, Machine, NodeProcess, Owner, Rights, Setup, Space, StoreContent, StoreFacts, System, Unit,
-    Writable, exports_in, text,
+    Listener, Machine, NodeProcess, Owner, Rights, SUDO_NOT_ASKED, Setup, Space, StoreContent, StoreFacts,
+    System, Unit, Writable, exports_in, text,
 };
 use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
@@ -50,6 +50,8 @@ pub(crate) struct Report {
     pub(crate) users: Fact<Vec<DirectoryUser>>,
     /// The items of the extra script. Empty if the question had none.
     pub(crate) also: Fact<Vec<String>>,
+    /// A unit's environment or a container could not be read without root.
+    pub(crate) was_denied: bool,
 }
 
 /// Returns a result in which every fact is unknown for the same reason.
@@ -139,7 +141,10 @@ fn read_items(
         inside: !question.prefix.is_empty(),
         system: Fact::from_option(operating_system(&outer), why_unreported),
         user: outer.non_blank("user", why_unreported),
-        sudo: Fact::from_option(outer.one("sudo").map(|answer| answer == "yes"), why_unreported),
+        sudo: match outer.one("sudo") {
+            Some("unasked") => Fact::unknown(SUDO_NOT_ASKED),
+            answer => Fact::from_option(answer.map(|answer| answer == "yes"), why_unreported),
+        },
         installed: installer_file(&outer, "mode", why_unreported, |text| {
             installed::mode(text).map(Installed::from)
         }),
@@ -212,6 +217,7 @@ fn read_items(
             None => Fact::unknown(why_unreported),
         },
         also: Fact::unknown(why_missing),
+        was_denied: !outer.all("needs-root").is_empty(),
     }
 }
 

@@ -59,6 +59,6 @@ if [ -n "$ca" ]; then
   if [ "$ca" != "${dir%/}" ] && [ ! -e "$ca/kaiwudb_certs.tar.gz" ] && closed "$ca"; then emit Q-; else emit Q+; fi
 fi
 # The user may not be allowed to enter the directory.
-if [ -e "$certs/sm4.key" ] || { [ ! -x "$certs" ] && bound sudo -n test -e "$certs/sm4.key" 2>/dev/null; }; then emit K+; else emit K-; fi
+if [ -e "$certs/sm4.key" ] || { [ ! -x "$certs" ] && [ "$may_root" = yes ] && bound sudo -n test -e "$certs/sm4.key" 2>/dev/null; }; then emit K+; else emit K-; fi
 if command -v script >/dev/null 2>&1; then emit T+; else emit T-; fi
 emit E

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::hosts::probe::MayRoot;
 use crate::testing::property;
 
 /// Parses the sample reply with further facts, each a key and its value.
@@ -75,6 +76,7 @@ pub(super) fn question() -> Question {
         authority_key: None,
         directories: vec![("/data".into(), DirectoryUse::Store)],
         also: None,
+        may_root: MayRoot::Ask,
     }
 }
 
