@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::script::{
     Process, WrapperStatus, ends_in_partial_start_line, find_status, find_stderr_mark, prompt, without_prompt,
 };
-use super::sudo::SudoDialogue;
+use super::sudo::{SudoDialogue, demands_password};
 use crate::config::{Answer, Privilege};
 use crate::connection::Session;
 use crate::connection::link::{InputPipe, Messages, STDERR_STREAM};
@@ -95,7 +95,7 @@ impl Exchange {
         // `HeldBack` means that this password was rejected lately, so it is not sent again. Then sudo must
         // not ask for it, because the host would count the unanswered prompt as a failed attempt.
         let line = match sudo {
-            SudoDialogue::HeldBack(_) => without_prompt(&request.line, &request.mark),
+            SudoDialogue::HeldBack(..) => without_prompt(&request.line, &request.mark),
             _ => request.line,
         };
 
@@ -383,7 +383,7 @@ fn explain_failure_with_sudo(printed: Option<&str>, end: &str, privilege: &Privi
 
     let advice = if line.contains("must have a tty") {
         "; add `Defaults:USER !requiretty` for the login to sudoers"
-    } else if line.contains("password is required") && privilege.password().is_none() {
+    } else if demands_password(line) && privilege.password().is_none() {
         "; configure its password (sudo_password_file in [ssh] of cluster.toml)"
     } else if line.contains("is not allowed to execute") {
         "; let sudoers allow the login to run sh, or switch sudo off for the host"
@@ -558,7 +558,9 @@ mod tests {
     fn a_password_is_advised_only_if_sudo_has_asked_for_one() {
         let no_exit_status = "";
         let explain = |line| explain_failure_with_sudo(line, no_exit_status, &Privilege::Sudo { user: None });
-        assert!(explain(Some("sudo: a password is required")).contains("sudo_password_file"));
+        for demand in ["sudo: a password is required", "sudo-rs: interactive authentication is required"] {
+            assert!(explain(Some(demand)).contains("sudo_password_file"));
+        }
 
         for line in ["Unmatched '''.", "Sorry, user ops is not allowed to execute", "sh: 1: sudo: not found"]
         {

@@ -6,4 +6,4 @@ pub(crate) mod files;
 pub(crate) mod probe;
 pub(crate) mod run;
 mod script;
-mod sudo;
+pub(crate) mod sudo;

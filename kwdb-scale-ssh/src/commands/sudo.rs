@@ -4,6 +4,22 @@ use kwdb_scale_core::secret::Secret;
 
 use crate::login::lockout::{Offer, Verdict};
 
+// The words of sudo, and those of sudo-rs.
+const WRONG_PASSWORD: [&str; 2] = ["incorrect password attempt", "incorrect authentication attempt"];
+const MISSING_PASSWORD: [&str; 2] = ["password is required", "interactive authentication is required"];
+
+fn says_any(output: &str, phrases: [&str; 2]) -> bool {
+    phrases.iter().any(|phrase| output.contains(phrase))
+}
+
+pub(crate) fn demands_password(output: &str) -> bool {
+    says_any(output, MISSING_PASSWORD)
+}
+
+pub(crate) fn explain_missing_password(why_held_back: &str) -> String {
+    format!("sudo needs the password, but {why_held_back}: correct it")
+}
+
 #[derive(Default)]
 pub(crate) enum SudoDialogue {
     /// No password is configured, or it is no longer needed.
@@ -16,7 +32,7 @@ pub(crate) enum SudoDialogue {
     /// The password was sent, and sudo's verdict is not known yet.
     Answered(Offer),
     /// The password is held back for this reason, so sudo runs without asking.
-    HeldBack(String),
+    HeldBack(Offer, String),
     /// The command cannot run, for this reason.
     Refused(String),
 }
@@ -26,7 +42,10 @@ impl SudoDialogue {
     /// if no password is configured.
     pub(crate) fn new(offer: Option<Offer>) -> Self {
         let Some(offer) = offer else { return Self::Over };
-        offer.why_held_back().map_or(Self::Unasked(offer), Self::HeldBack)
+        match offer.why_held_back() {
+            Some(why) => Self::HeldBack(offer, why),
+            None => Self::Unasked(offer),
+        }
     }
 
     /// Reads all that the host has printed before the start of the command.
@@ -34,15 +53,21 @@ impl SudoDialogue {
     pub(crate) fn read(&mut self, output: &str, prompt: &str) {
         let prompts = output.matches(prompt).count();
         *self = match std::mem::take(self) {
-            Self::Unasked(offer) if prompts > 0 => Self::Asked(offer),
+            Self::Unasked(offer) if prompts > 0 => {
+                offer.note_demand_by_sudo();
+                Self::Asked(offer)
+            }
             // With `passwd_tries=1`, sudo does not ask again.
-            Self::Answered(offer) if prompts > 1 || output.contains("incorrect password attempt") => {
+            Self::Answered(offer) if prompts > 1 || says_any(output, WRONG_PASSWORD) => {
                 offer.record(Verdict::Rejected);
                 Self::Refused("sudo did not accept the password: correct it".to_owned())
             }
             // The password was rejected earlier, so sudo ran without a prompt, and now says that it needs
             // one.
-            Self::HeldBack(why) if output.contains("password is required") => Self::without_password(&why),
+            Self::HeldBack(offer, why) if demands_password(output) => {
+                offer.note_demand_by_sudo();
+                Self::without_password(&why)
+            }
             unchanged => unchanged,
         };
     }
@@ -63,7 +88,7 @@ impl SudoDialogue {
     }
 
     fn without_password(why: &str) -> Self {
-        Self::Refused(format!("sudo needs the password, but {why}: correct it"))
+        Self::Refused(explain_missing_password(why))
     }
 
     /// Ends the dialogue because the command has started. That proves a password that was sent to be right.

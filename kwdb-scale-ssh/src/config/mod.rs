@@ -447,7 +447,7 @@ pub enum Privilege {
 }
 
 impl Privilege {
-    fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         match self {
             Self::AsIs => None,
             Self::Sudo { user } | Self::SudoPassword { user, .. } => user.as_deref(),

@@ -5,12 +5,13 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use kwdb_scale_core::ports::PortError;
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::link::Link;
 use super::running_commands::Running;
+use crate::commands::sudo::explain_missing_password;
 use crate::config::{SshHost, SshLimits};
 use crate::connection::{self, Connection, OpenError, Session};
 use crate::error::{NotConnected, config_error, unreachable_error};
@@ -259,13 +260,21 @@ impl Pool {
         until: Instant,
     ) -> Result<Option<Offer>, PortError> {
         let Some(password) = host.privilege.password() else { return Ok(None) };
-        match timeout_at(until, self.lockout.offer(host, Purpose::Sudo, password)).await {
-            Ok(offer) => Ok(Some(offer)),
-            Err(_) => Err(unreachable_error(format!(
-                "sudo on '{}' has not started an earlier command",
-                host.endpoint()
-            ))),
+        let endpoint = host.endpoint();
+        let Ok(offer) = timeout_at(until, self.lockout.offer(host, Purpose::Sudo, password)).await else {
+            return Err(unreachable_error(format!(
+                "sudo on '{endpoint}' has not started an earlier command"
+            )));
+        };
+
+        // Some hosts count even a `sudo -n` that lacks its password as a failed login.
+        if let Some(why) = offer.why_held_back()
+            && offer.has_sudo_demanded_it_lately()
+        {
+            let text = format!("no command can be run on '{endpoint}': {}", explain_missing_password(&why));
+            return Err(PortError::new(PortErrorKind::Authentication, text));
         }
+        Ok(Some(offer))
     }
 
     /// Opens a session, reconnecting once if the connection turns out to be lost.

@@ -28,6 +28,10 @@ const LONGEST_TRIAL: Duration = Duration::from_secs(10);
 /// a new one for each attempt.
 static VERDICTS: StdMutex<BTreeMap<PasswordId, Verdicts>> = StdMutex::new(BTreeMap::new());
 
+/// When sudo last demanded a password, by the login and by the user that it was to become.
+static DEMANDS: StdMutex<BTreeMap<SudoRule, Instant>> = StdMutex::new(BTreeMap::new());
+
+type SudoRule = (Account, Option<String>);
 /// A digest of a password and its purpose.
 type PasswordId = [u8; 32];
 type Verdicts = BTreeMap<Account, (Verdict, Instant)>;
@@ -71,12 +75,14 @@ pub(crate) struct Lockout {
     /// A prompt that is abandoned counts as a failure too, so each host has only one at a time.
     hosts: BTreeMap<Account, Arc<Mutex<()>>>,
     trial: Arc<Mutex<()>>,
+    /// Held by the one host that is next in line for `trial`.
+    next_trial: Mutex<()>,
 }
 
 impl Lockout {
     pub(crate) fn new<'a>(hosts: impl Iterator<Item = &'a SshHost>) -> Arc<Self> {
         let hosts = hosts.flat_map(with_jump_hosts).map(|host| (Account::on(host), Arc::default()));
-        Arc::new(Self { hosts: hosts.collect(), trial: Arc::default() })
+        Arc::new(Self { hosts: hosts.collect(), trial: Arc::default(), next_trial: Mutex::default() })
     }
 
     /// Returns the right to give `password` to `host`. Each host has only one password prompt at a time, so
@@ -92,6 +98,7 @@ impl Lockout {
         Offer {
             lockout: self.clone(),
             account,
+            sudo_user: host.privilege.user().map(str::to_owned),
             // Acceptances and rejections are remembered under this digest.
             id: Sha256::digest(format!("{purpose:?} {}", password.expose())).into(),
             password: password.clone(),
@@ -105,6 +112,7 @@ impl Lockout {
 pub(crate) struct Offer {
     lockout: Arc<Lockout>,
     account: Account,
+    sudo_user: Option<String>,
     id: PasswordId,
     password: Secret,
     _host: OwnedMutexGuard<()>,
@@ -115,10 +123,12 @@ impl Offer {
     /// Waits until the password may be sent, or returns the reason why it is held back. Cancel safe.
     pub(crate) async fn await_turn(&mut self) -> Result<Secret, String> {
         // A password that no host has accepted lately goes to one host at a time: the one with the `trial`
-        // lock. That host may have died, so proceed without the lock after `LONGEST_TRIAL`.
+        // lock. That host may have died, so the next in line proceeds without the lock after `LONGEST_TRIAL`.
+        // Each wait may bring another host's verdict.
+        let lockout = self.lockout.clone();
+        let _next_in_line = if self.needs_trial() { Some(lockout.next_trial.lock().await) } else { None };
         if self.needs_trial() {
-            let trial = timeout(LONGEST_TRIAL, self.lockout.trial.clone().lock_owned()).await;
-            // Another host may have accepted or rejected the password during the wait.
+            let trial = timeout(LONGEST_TRIAL, lockout.trial.clone().lock_owned()).await;
             if self.needs_trial() {
                 self.trial = trial.ok();
             }
@@ -149,6 +159,17 @@ impl Offer {
         Some(format!(
             "{who} rejected it, so it is held back for 15 minutes to keep the account from being locked"
         ))
+    }
+
+    pub(crate) fn note_demand_by_sudo(&self) {
+        let mut demands = DEMANDS.lock().unwrap_or_else(PoisonError::into_inner);
+        demands.insert((self.account.clone(), self.sudo_user.clone()), Instant::now());
+    }
+
+    pub(crate) fn has_sudo_demanded_it_lately(&self) -> bool {
+        let demands = DEMANDS.lock().unwrap_or_else(PoisonError::into_inner);
+        let demanded_at = demands.get(&(self.account.clone(), self.sudo_user.clone()));
+        demanded_at.is_some_and(|at| at.elapsed() < SUSPENSION)
     }
 
     /// Returns the accounts (`user@host`) that have accepted, or rejected, this password within `period`. The
@@ -190,6 +211,10 @@ mod tests {
     /// Asks five hosts twice each, at once and through a new transport. Returns the number of attempts that
     /// they see.
     async fn times_sent(password: &str, accepting: &[u8]) -> usize {
+        times_sent_with_verdicts_after(Duration::from_secs(2), password, accepting).await
+    }
+
+    async fn times_sent_with_verdicts_after(delay: Duration, password: &str, accepting: &[u8]) -> usize {
         let host = |number: u8| {
             SshHost::new(format!("db{number}"), "ops", HostKeyPolicy::Strict { files: Vec::new() })
         };
@@ -203,7 +228,7 @@ mod tests {
             attempts.spawn(async move {
                 let mut offer = lockout.offer(&host(number), Purpose::Sudo, &password).await;
                 offer.await_turn().await.ok()?;
-                sleep(Duration::from_secs(2)).await;
+                sleep(delay).await;
                 offer.record(verdict);
                 Some(())
             });
@@ -222,6 +247,13 @@ mod tests {
 
         sleep(SUSPENSION).await;
         assert_eq!(times_sent("wrong password", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hosts_that_reject_slowly_still_get_the_password_one_at_a_time() {
+        let delay = Duration::from_secs(6);
+        let sent = times_sent_with_verdicts_after(delay, "slowly rejected password", NO_HOST_ACCEPTS).await;
+        assert_eq!(sent, REJECTIONS_UNTIL_SUSPENDED);
     }
 
     /// `times_sent` tries a password twice on each of five hosts. Rejections are remembered between calls.

@@ -26,6 +26,7 @@ while [ $# -gt 0 ]; do
 done
 [ "$user" != forbidden ] || { echo "sudo: not allowed to run $*" >&2; exit 1; }
 if [ "$ask" = never ] && [ "$user" != trusted ] && [ -e "$0.failures" ]; then
+    echo 'no password' >>"$0.failures"
     echo 'sudo: a password is required' >&2; exit 1
 fi
 if [ "$ask" = yes ] && [ "$user" != trusted ]; then
@@ -138,7 +139,7 @@ async fn assert_failed_upload_gives_its_cause(sshd: &Sshd) {
     assert!(!error.to_string().contains("the script ended"), "{error}");
 }
 
-/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`.
+/// The fake sudo accepts the password `hunter2`, and appends wrong and missing ones to `sudo.failures`.
 async fn assert_wrong_password_is_sent_only_once(sshd: &Sshd) {
     let ssh = through_sudo(sshd, sudo_with_password(AS_ROOT, "wrong hunter2"));
     let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
