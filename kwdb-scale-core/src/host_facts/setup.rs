@@ -8,7 +8,7 @@ use super::{Limit, Surroundings};
 use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
-use crate::start_command::{Mapping, MemoryFlags};
+use crate::start_command::{ListenFlags, Mapping, MemoryFlags};
 use crate::topology::Address;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -72,6 +72,8 @@ pub(crate) struct Setup {
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
     /// The further facts about each running node, by process id.
     pub(crate) processes: BTreeMap<u32, Surroundings>,
+    /// The addresses at which a node would listen. `None` if the host was not probed.
+    pub(crate) listen_flags: Option<ListenFlags>,
     /// The addresses at which the node listens for other nodes, as its flags name them. Empty for a node in a
     /// container.
     pub(crate) peer_listeners: Vec<Address>,

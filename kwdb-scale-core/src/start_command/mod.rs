@@ -7,12 +7,14 @@
 mod arguments;
 pub(crate) mod compose;
 mod environment;
+mod listen;
 mod mapping;
 mod memory;
 mod shared;
 
 pub(crate) use arguments::{Arguments, file_name, store_field};
 pub(crate) use environment::{Environment, is_in_shell, split};
+pub(crate) use listen::{BRPC_ADDR, HTTP_PORT, ListenFlags};
 pub(crate) use mapping::{LISTENERS, Mapping};
 pub(crate) use memory::MemoryFlags;
 pub use shared::SharedFlags;

@@ -6,7 +6,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::InventoryHost;
 use kwdb_scale_core::topology::Address;
 
-use crate::support::{Cluster, assess_declared, checks_with, scale_in};
+use crate::support::{Cluster, assess_declared, checks_with, host, scale_in};
 
 const TWO_NODES: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
 
@@ -148,4 +148,25 @@ fn a_client_certificate_that_expires_within_a_week_is_a_warning() {
 
     assert!(warns_with_days_left(6));
     assert!(!warns_with_days_left(8));
+}
+
+#[test]
+fn empty_member_that_listens_on_another_port_than_it_advertises_is_named() {
+    let mut cluster = Cluster::new(4);
+    let is_named = |cluster: &Cluster, listens: &str| {
+        let mut configured = ConfiguredHost::default();
+        configured.listen_address = Some(Address::new(listens));
+        let mut details = Details::default();
+        details.configuration.hosts.insert(host(4), configured);
+
+        let mut observation = cluster.observe();
+        observation.hosts.clear();
+        let found = check_configuration(&observation, &details, &cluster.request(scale_in(&[4])));
+        found.iter().any(|finding| finding.check == "members-reached")
+    };
+    assert!(!is_named(&cluster, ":36257"), "its replicas prove that the port is forwarded");
+
+    cluster.empty(4);
+    assert!(is_named(&cluster, ":36257"));
+    assert!(!is_named(&cluster, ":26257"));
 }

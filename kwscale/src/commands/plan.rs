@@ -395,10 +395,12 @@ fn suggest_host_tables(ui: &Ui, review: &Review) {
 
     let known = &request.inventory.hosts;
     let port = known.values().find_map(|host| host.address.port()).unwrap_or(PORT);
+    // Whatever a node advertises, KWDB listens on its default port.
+    let listens = if port == PORT { String::new() } else { format!("\n  listen_addr = \"0.0.0.0:{port}\"") };
     for host in request.operation.joining().iter().filter(|host| !known.contains_key(host)) {
         ui.say(format_args!(
             "for a new machine, add this to the configuration, with its address in place of ADDRESS:\n  [[host]]\n  \
-             name = {}\n  transport = \"ssh\"\n  ssh = \"ADDRESS\"\n  advertise_addr = \"ADDRESS:{port}\"",
+             name = {}\n  transport = \"ssh\"\n  ssh = \"ADDRESS\"\n  advertise_addr = \"ADDRESS:{port}\"{listens}",
             toml::Value::from(host.as_str())
         ));
     }

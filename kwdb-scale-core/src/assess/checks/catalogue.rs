@@ -7,7 +7,7 @@ use super::When::{Copy, Installed, Mark, Plan, Start, Status};
 use super::{
     Check, Input, Problem, Severities, Subject, When, addresses, authority, capacity, certificates, cluster,
     configuration, flags, free_space, gone, holders, hosts, install, localities, machine, means, members,
-    memory, mounts, names, network, notes, owner, processes, ranges, rate, replica_rows, script, series,
+    memory, mounts, names, network, notes, owner, ports, processes, ranges, rate, replica_rows, script, series,
     series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
@@ -897,7 +897,7 @@ static CATALOGUE: &[Check] = &[
         inputs: &[Cluster, Hosts],
         when: &[Plan, Start, Installed],
         subject: None,
-        run: hosts::check_ports_free,
+        run: ports::check_ports_free,
     },
     Check {
         name: "host-secure",
@@ -975,7 +975,7 @@ static CATALOGUE: &[Check] = &[
         inputs: &[Cluster, Hosts],
         when: &[Plan, Start, Installed],
         subject: None,
-        run: hosts::check_listen_address,
+        run: ports::check_listen_address,
     },
     Check {
         name: "host-mode",
@@ -1805,10 +1805,32 @@ static CATALOGUE: &[Check] = &[
         source: "seen on a real V3.2.1: the node joins all the same",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
         repair: Same,
-        inputs: &[Cluster, Configuration],
+        inputs: &[Cluster, Hosts, Configuration],
         when: &[Plan, Start],
         subject: None,
-        run: configuration::check_listen_port,
+        run: ports::check_configured_port,
+    },
+    Check {
+        name: "host-listen-port",
+        what: "the same, if the port is KWDB's default or comes from the host's unit",
+        source: "seen on a real V3.2.1: the node joins all the same",
+        severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts, Configuration],
+        when: &[Plan, Start],
+        subject: None,
+        run: ports::check_unconfigured_port,
+    },
+    Check {
+        name: "members-reached",
+        what: "each member without a replica listens on the port that it advertises",
+        source: "seen on a real V3.2.1: such a node is live, but gets no replica",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: WARN },
+        repair: Same,
+        inputs: &[Cluster, Hosts, Configuration],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: ports::find_unreached_members,
     },
     Check {
         name: "host-alias",

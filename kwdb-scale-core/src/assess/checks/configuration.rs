@@ -193,24 +193,3 @@ fn tier_keys(locality: &Locality) -> String {
 fn describe_tiers(tiers: &str) -> String {
     if tiers.is_empty() { "no locality".to_owned() } else { format!("the locality tiers {tiers}") }
 }
-
-/// Finds new nodes that would listen on a different port than they advertise. Such a node joins, but is then
-/// unreachable.
-pub(super) fn check_listen_port(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = Vec::new();
-    for (name, host) in joining_hosts(cx) {
-        if let Some(entry) = cx.request.inventory.hosts.get(name)
-            && let Some(advertised) = entry.address.port()
-            && let Some(listens) = host.listen_address.as_ref().and_then(|address| address.port())
-            && listens != advertised
-        {
-            let message = format!(
-                "host {name} listens on port {listens} but advertises port {advertised}; unless that \
-                 port is forwarded, its node joins and cannot be reached"
-            );
-            let cure = format!("use the same port in listen_addr and advertise_addr of host {name}");
-            found.push(Problem::new(message).cure(cure));
-        }
-    }
-    found
-}

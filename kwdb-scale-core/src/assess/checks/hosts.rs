@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Problem;
-use super::subjects::{comma_separated, is_installed_by, joining, joining_machines, reinspect_cure};
+use super::subjects::{comma_separated, is_installed_by, joining, reinspect_cure};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
@@ -90,42 +90,6 @@ pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
         found.push(problem.retry(Retry::WhenFactChanges(format!("kwbase of host {host}"))));
     }
     found
-}
-
-pub(super) fn check_ports_free(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = Vec::new();
-    for (host, facts) in joining(cx) {
-        if let Some(machine) = &facts.machine
-            && !machine.clashes.is_empty()
-        {
-            let message = format!("two services of the node on host {host} would listen at the same address");
-            let cure =
-                "give each a port of its own; KWDB has 26257, 8080 for HTTP and 27257 for brpc by default";
-            found.push(Problem::new(message).evidence(machine.clashes.iter().cloned()).cure(cure));
-        }
-
-        let problem = match &facts.listening {
-            Fact::Known(used) if used.is_empty() => continue,
-            Fact::Known(used) => {
-                Problem::new(format!("ports of host {host} are already in use: {}", comma_separated(used)))
-                    .cure(used_ports_cure(facts))
-            }
-            Fact::Unknown(why) => Problem::unknown(&format!("whether something listens on host {host}"), why),
-        };
-        found.push(problem.retry(Retry::WhenFactChanges(format!("listeners of host {host}"))));
-    }
-    found
-}
-
-fn used_ports_cure(facts: &HostFacts) -> &'static str {
-    // The listener may be a member that is configured under another name or address.
-    let nodes = facts.machine.as_deref().and_then(|machine| machine.processes.known());
-    if nodes.is_some_and(|nodes| !nodes.is_empty()) {
-        "give the new node other ports, or name another host: a KWDB node runs on that machine, and may \
-         be using these ports"
-    } else {
-        "stop that program, or give the node other ports"
-    }
 }
 
 pub(super) fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
@@ -244,36 +208,6 @@ pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         };
         found.push(Problem::new(message).cure("give the host the address at which the other nodes reach it"));
-    }
-    found
-}
-
-/// Finds listen addresses of a new node that its machine does not have. Usually this means that the commands
-/// reach a different machine than intended.
-pub(super) fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = Vec::new();
-    // A node that deploy.sh starts listens on all addresses.
-    for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
-        let Fact::Known(networks) = &new.machine.addresses else { continue };
-        let missing_addresses = new.machine.cannot_bind();
-        if missing_addresses.is_empty() {
-            continue;
-        }
-
-        let host = new.host;
-        let message = format!(
-            "the node on host {host} would listen at {}, but that machine has no such address",
-            comma_separated(missing_addresses)
-        );
-        let machine_networks = networks.iter().filter(|network| !network.ip.is_loopback());
-        let evidence = super::truncated_list(
-            machine_networks.map(|network| format!("it has {network}")),
-            cx.policy.list_ranges,
-        );
-        let cure = "correct the address (behind NAT, advertise the public address and listen at the \
-                    private one), or check that commands reach the right machine";
-        let retry = Retry::WhenFactChanges(format!("addresses of host {host}"));
-        found.push(Problem::new(message).evidence(evidence).cure(cure).retry(retry));
     }
     found
 }

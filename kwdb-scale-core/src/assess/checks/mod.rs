@@ -24,6 +24,7 @@ mod names;
 mod network;
 mod notes;
 mod owner;
+mod ports;
 mod processes;
 mod ranges;
 mod rate;

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::subjects::comma_separated;
+use super::subjects::{comma_separated, name};
 use super::{Problem, truncated_list};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::health::{UnderReplicated, live_nodes, lost_stores, page_health, stale_status};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::RangeRow;
-use crate::topology::{NodeId, RangeId, StoreId};
+use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 
 /// An index of ranges by id, used to describe them in messages.
 struct RangeIndex<'a>(BTreeMap<RangeId, &'a RangeRow>);
@@ -95,13 +95,20 @@ pub(super) fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
     let names = RangeIndex::new(cx);
     let stores = health.under_replicated.iter().flat_map(|short| names.stores(short.range));
     let lost = lost_stores(cx.obs, stores.copied().collect());
-    let cure = if lost.is_empty() {
-        "wait until the cluster has replicated them; bring back or remove nodes that are down".to_owned()
-    } else {
+    let empty_member = cx.obs.of_class(NodeClass::Member).find(|node| node.replicas == Fact::Known(0));
+    let cure = if !lost.is_empty() {
         format!(
             "restart the node with its missing store, or wait: KWDB replaces a lost store's replicas \
              after {TIME_UNTIL_DEAD}"
         )
+    } else if let Some(node) = empty_member {
+        format!(
+            "wait a minute; if {} still has no replica then, make sure that the other members can connect to \
+             that address, and that the node listens there",
+            name(node)
+        )
+    } else {
+        "wait until the cluster has replicated them; bring back or remove nodes that are down".to_owned()
     };
 
     let message = format!("under-replicated ranges: {} of {}", health.under_replicated.len(), health.total);

@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BRPC_ADDR, HTTP_PORT, PORT, PROGRAM, PROGRAM_IN_CONTAINER, STORE};
+use super::{BRPC_ADDR, PORT, PROGRAM, PROGRAM_IN_CONTAINER, STORE};
 use crate::host_facts::{Owner, same_path};
 use crate::request::InventoryHost;
-use crate::start_command::{Arguments, store_field};
-use crate::topology::{
-    Address, HostName, Locality, advertised, explicit_host, is_wildcard_host, join_address,
-};
-use crate::version::{Capabilities, Version};
+use crate::start_command::{Arguments, ListenFlags, store_field};
+use crate::topology::{Address, HostName, Locality, advertised, is_wildcard_host, join_address};
 
 /// The configuration of kwbase on one host. Only `name` and `security` have no default.
 #[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
@@ -345,13 +342,17 @@ impl KwbaseHost {
     /// Returns the addresses on which the node will listen, with defaults filled in. An unspecified host
     /// becomes `127.0.0.1`, so that each can be probed from the host itself.
     pub fn listening_addresses(&self) -> Vec<Address> {
-        let rpc = local_probe_address(self.listen_addr.as_ref(), "", PORT);
-        let http = local_probe_address(self.http_addr.as_ref(), rpc.host(), HTTP_PORT);
-        // A valid brpc address always has a port, so the default of 0 is never used.
-        let brpc = local_probe_address(Some(&self.brpc_addr_or_default()), rpc.host(), 0);
-        let sql = self.sql_addr.as_ref().map(|sql| local_probe_address(Some(sql), rpc.host(), PORT));
+        self.listen_flags().probe_addresses()
+    }
 
-        [rpc, http, brpc].into_iter().chain(sql).collect()
+    pub(crate) fn listen_flags(&self) -> ListenFlags {
+        ListenFlags {
+            rpc: self.listen_addr.clone(),
+            sql: self.sql_addr.clone(),
+            http: self.http_addr.clone(),
+            brpc: self.brpc_addr.clone(),
+            are_of_unit: false,
+        }
     }
 
     /// Returns the specific IP addresses on which the node will listen, and which the machine must therefore
@@ -363,47 +364,7 @@ impl KwbaseHost {
             return Vec::new();
         }
 
-        let given =
-            [&self.listen_addr, &self.sql_addr, &self.http_addr, &self.brpc_addr].into_iter().flatten();
-        given.filter(|a| a.ip().is_some_and(|ip| !ip.is_unspecified())).cloned().collect()
-    }
-
-    /// Returns one line for each pair of flags that need the same port, which would make the start fail.
-    /// Empty if a unit or a container starts the node, that is, unless the owner is [`Owner::Quit`].
-    /// `version` decides if there is a brpc listener.
-    pub(crate) fn port_conflicts(&self, version: Option<Version>) -> Vec<String> {
-        if !self.owner.is_quit() {
-            return Vec::new();
-        }
-
-        let mut listeners = self.listeners(version);
-        let mut clashes = Vec::new();
-        while let Some(last) = listeners.pop() {
-            for earlier in listeners.iter().filter(|earlier| earlier.conflicts_with(&last)) {
-                clashes.push(format!("{} and {} have port {}", earlier.flag, last.flag, last.port));
-            }
-        }
-        clashes
-    }
-
-    /// Returns the node's listeners. One whose flag names no host gets that of `--listen-addr`.
-    fn listeners(&self, version: Option<Version>) -> Vec<Listener> {
-        let rpc_host = self.listen_addr.as_ref().and_then(explicit_host).unwrap_or_default();
-        let listener = |flag, address: Option<&Address>, default_port| {
-            let (host, port) = host_and_port_or(address, &rpc_host, default_port);
-            Listener { flag, host, port }
-        };
-
-        let mut listeners = vec![listener("--listen-addr", self.listen_addr.as_ref(), PORT)];
-        if let Some(sql) = &self.sql_addr {
-            listeners.push(listener("--sql-addr", Some(sql), PORT));
-        }
-        listeners.push(listener("--http-addr", self.http_addr.as_ref(), HTTP_PORT));
-        if Capabilities::of(version).brpc_addr {
-            // A valid brpc address always has a port, so the default of 0 is never used.
-            listeners.push(listener("--brpc-addr", Some(&self.brpc_addr_or_default()), 0));
-        }
-        listeners
+        self.listen_flags().bound_ip_addresses()
     }
 
     /// Returns `true` if the host is configured for the installer's container: a unit runs it, and all paths
@@ -429,45 +390,4 @@ impl KwbaseHost {
         let own = [self.rpc_address(), self.listen_addr.clone()];
         own.iter().flatten().any(|own| own == address)
     }
-}
-
-/// A socket on which a node listens, with the flag that configures it.
-struct Listener {
-    flag: &'static str,
-    host: String,
-    port: u16,
-}
-
-impl Listener {
-    /// Returns `true` if the two cannot both be opened. Names are not resolved.
-    fn conflicts_with(&self, other: &Self) -> bool {
-        // Port 0 selects any free port.
-        if self.port != other.port || self.port == 0 {
-            return false;
-        }
-        self.host == other.host || self.is_wildcard_for(&other.host) || other.is_wildcard_for(&self.host)
-    }
-
-    /// Returns `true` if this listener is on a wildcard address that overlaps `host`. `0.0.0.0` overlaps no
-    /// specific IPv6 address.
-    fn is_wildcard_for(&self, host: &str) -> bool {
-        match self.host.as_str() {
-            "" | "::" => true,
-            "0.0.0.0" => !host.contains(':') || host == "::",
-            _ => false,
-        }
-    }
-}
-
-/// Returns the address at which a listener can be probed from its own machine.
-fn local_probe_address(address: Option<&Address>, default_host: &str, default_port: u16) -> Address {
-    let (host, port) = host_and_port_or(address, default_host, default_port);
-    if is_wildcard_host(&host) { join_address("127.0.0.1", port) } else { join_address(&host, port) }
-}
-
-/// Splits an address, and takes each missing part from the defaults.
-fn host_and_port_or(address: Option<&Address>, default_host: &str, default_port: u16) -> (String, u16) {
-    let host = address.and_then(explicit_host).unwrap_or_else(|| default_host.to_owned());
-    let port = address.and_then(Address::port).unwrap_or(default_port);
-    (host, port)
 }

@@ -24,6 +24,6 @@ pub const PROGRAM_IN_CONTAINER: &str = crate::start_command::compose::PROGRAM;
 pub const STORE: &str = "/var/lib/kaiwudb";
 pub use crate::topology::PORT;
 /// Default port of the HTTP endpoint.
-pub const HTTP_PORT: u16 = 8080;
+pub const HTTP_PORT: u16 = crate::start_command::HTTP_PORT;
 /// The brpc address that KWDB's scaling page passes to every start.
-pub const BRPC_ADDR: &str = ":27257";
+pub const BRPC_ADDR: &str = crate::start_command::BRPC_ADDR;

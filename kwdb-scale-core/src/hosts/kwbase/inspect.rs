@@ -8,7 +8,7 @@ use crate::hosts::command::{CommandLine, KwbaseHost, Security};
 use crate::hosts::owner;
 use crate::hosts::probe::read::Report;
 use crate::hosts::probe::{ExtraScript, MayRoot, Question};
-use crate::start_command::{Arguments, MemoryFlags, SharedFlags};
+use crate::start_command::{Arguments, ListenFlags, MemoryFlags, SharedFlags};
 use crate::topology::Address;
 use crate::version::Version;
 
@@ -77,9 +77,12 @@ pub(super) fn command(host: &KwbaseHost, question: &Question) -> CommandLine {
 /// Combines `found`, which the inspection script has reported, with the configuration of `host`.
 pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
-    found.machine.clashes = host.port_conflicts(version);
+    let listen_flags = effective_listen_flags(host, &found);
+    if listen_flags.are_of_unit || !host.owner.is_service() {
+        found.machine.clashes = listen_flags.conflicts(version);
+    }
     let listening =
-        found.machine.ports.as_ref().map(|ports| addresses_in_use(host.listening_addresses(), ports));
+        found.machine.ports.as_ref().map(|ports| addresses_in_use(listen_flags.probe_addresses(), ports));
 
     // There are two start commands: the configured one, and `found.command` of the unit or container.
     let configured = configured_command(host);
@@ -97,10 +100,8 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let command = if has_service_command { &found.command.words } else { &configured };
     let placement = Placement::from_command(command);
 
-    // Only a host that uses `deploy.sh` adds a script to the probe, whose items are in `also`. `deploy.sh`
-    // starts a node by its unit, whatever the configured owner is.
-    let uses_deploy_sh = found.also.known().is_some_and(|items| !items.is_empty());
-    let command = if uses_deploy_sh { &found.command.words } else { command };
+    // `deploy.sh` starts a node by its unit, whatever the configured owner is.
+    let command = if uses_deploy_sh(&found) { &found.command.words } else { command };
     found.setup.memory_flags = Some(MemoryFlags::read(&Arguments::parse(command)));
 
     let mut facts = HostFacts {
@@ -121,9 +122,25 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
         machine: Some(Box::new(found.machine)),
     };
     if !facts.runs_in_container() {
-        facts.setup.peer_listeners = peer_listeners(host, &found.command.words);
+        facts.setup.peer_listeners = listen_flags.for_peers();
     }
+    facts.setup.listen_flags = Some(listen_flags);
     facts
+}
+
+/// Only such a host adds a script to the probe.
+fn uses_deploy_sh(found: &Report) -> bool {
+    found.also.known().is_some_and(|items| !items.is_empty())
+}
+
+/// Returns the flags with which the node will listen: those of its unit or container if they are known, and
+/// otherwise the configured ones. A container's ports are the host's only if commands enter it.
+fn effective_listen_flags(host: &KwbaseHost, found: &Report) -> ListenFlags {
+    let has_exec_prefix = !host.exec_prefix.is_empty();
+    let is_started_by_unit = host.owner.is_service() && host.owner.has_paths_of_host(has_exec_prefix);
+
+    let of_unit = ListenFlags::of_unit(&found.command.words);
+    of_unit.filter(|_| is_started_by_unit && !uses_deploy_sh(found)).unwrap_or_else(|| host.listen_flags())
 }
 
 /// Records the exports in an `--external-io-dir` as unknown if the inspection has not listed that directory.
@@ -138,18 +155,6 @@ fn add_unprobed_exports(found: &mut Report, configured: &[String]) {
             exports.push((text(&dir), Fact::unknown(why)));
         }
     }
-}
-
-/// Returns the RPC and brpc listen addresses. The command of an existing unit takes precedence over the
-/// configuration.
-fn peer_listeners(host: &KwbaseHost, unit_command: &[String]) -> Vec<Address> {
-    if !host.owner.is_service() || unit_command.is_empty() {
-        return host.listen_addr.iter().chain(&host.brpc_addr).cloned().collect();
-    }
-
-    let arguments = Arguments::parse(unit_command);
-    let values = ["listen-addr", "brpc-addr"].into_iter().filter_map(|flag| arguments.get(flag));
-    values.map(text).map(Address::new).collect()
 }
 
 /// Returns the `addresses` that are in use by a listener in `ports`. A listener on one IP address does not

@@ -6,7 +6,8 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security};
 use kwdb_scale_core::owner::{Described, Owner};
 use kwdb_scale_core::ports::{
-    CommandOutput, MockHostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, StoreContent,
+    CommandOutput, HostFacts, MockHostTransport, NodeLifecycle, PortError, PortErrorKind, PortState,
+    StoreContent,
 };
 use kwdb_scale_core::topology::Address;
 
@@ -405,7 +406,7 @@ async fn detects_two_address_flags_of_one_node_that_share_a_port() {
     let http = port_clashes(V3, |h| h.listen_addr = Some("10.0.0.7:8080".into())).await;
     assert_eq!(http, ["--listen-addr and --http-addr have port 8080"]);
     let sql = port_clashes(V3, |h| h.sql_addr = Some("10.0.0.7:27257".into())).await;
-    assert_eq!(sql, ["--sql-addr and --brpc-addr have port 27257"]);
+    assert_eq!(sql, ["--brpc-addr and --sql-addr have port 27257"]);
 }
 
 /// The host listens on 10.0.0.7:26257.
@@ -432,4 +433,41 @@ async fn configured_ports_are_not_checked_if_a_unit_starts_the_node() {
         h.owner = Owner::Systemd { unit: "kw".into() };
     };
     assert_eq!(port_clashes(V3, unit).await, [""; 0]);
+}
+
+/// Inspects n4, whose unit starts kwbase with `flags`, while another program listens on the default HTTP port.
+async fn inspect_unit_beside_http_server(flags: &str, configured_http: Option<&str>) -> HostFacts {
+    let mut with_unit = host("n4");
+    with_unit.owner = Owner::Systemd { unit: "kaiwudb".to_owned() };
+    with_unit.http_addr = configured_http.map(Address::new);
+    let answer = reply(&[
+        "Kunit-state there",
+        "Kunit LoadState=loaded",
+        "Kunit ActiveState=inactive",
+        &format!("Kunit ExecStart={{ path=/k/kwbase ; argv[]=/k/kwbase start {flags} ; pid=0 }}"),
+        "Sabsent",
+        "T",
+        &listener(HTTP_PORT),
+        END_RECORD,
+        "Z0",
+    ]);
+
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().returning(move |_, _| Ok(succeeded(&answer)));
+    Kwbase::new(Arc::new(mock), [with_unit]).unwrap().inspect(&"n4".into()).await.unwrap()
+}
+
+#[tokio::test]
+async fn ports_of_a_unit_are_tested_in_place_of_the_configured_ones() {
+    let only_unit_is_corrected = inspect_unit_beside_http_server("--http-port=8081", None).await;
+    assert_eq!(only_unit_is_corrected.listening, Fact::Known(Vec::new()));
+
+    let only_file_is_corrected = inspect_unit_beside_http_server("--insecure", Some("n4:8081")).await;
+    assert_eq!(only_file_is_corrected.listening, Fact::Known(vec!["127.0.0.1:8080".into()]));
+}
+
+#[tokio::test]
+async fn unit_whose_flags_share_a_port_has_a_conflict() {
+    let facts = inspect_unit_beside_http_server("--http-addr=:26257", None).await;
+    assert_eq!(facts.machine.unwrap().clashes, ["--listen-addr and --http-addr have port 26257"]);
 }
