@@ -249,6 +249,35 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     }
 }
 
+/// Returns the assignments that systemd makes itself, and that `systemctl show` does not list. A variable
+/// whose value is unknown stands for itself, and so stays unexpanded.
+fn variables_set_by_systemd(facts: &Facts<'_>) -> Vec<String> {
+    const DIRECTORIES: [(&str, &str, &str); 5] = [
+        ("STATE_DIRECTORY", "StateDirectory", "/var/lib"),
+        ("RUNTIME_DIRECTORY", "RuntimeDirectory", "/run"),
+        ("CACHE_DIRECTORY", "CacheDirectory", "/var/cache"),
+        ("LOGS_DIRECTORY", "LogsDirectory", "/var/log"),
+        ("CONFIGURATION_DIRECTORY", "ConfigurationDirectory", "/etc"),
+    ];
+    const UNKNOWN: [&str; 6] = ["USER", "LOGNAME", "HOME", "SHELL", "CREDENTIALS_DIRECTORY", "INVOCATION_ID"];
+
+    let mut assignments = Vec::from(UNKNOWN.map(|name| format!("{name}=${{{name}}}")));
+    for (variable, property, parent) in DIRECTORIES {
+        let names = facts.unit(property).unwrap_or_default().split_whitespace();
+        let paths = Vec::from_iter(names.map(|name| format!("{parent}/{name}")));
+        if !paths.is_empty() {
+            assignments.push(format!("{variable}={}", paths.join(":")));
+        }
+    }
+
+    let account = Vec::from_iter(facts.one("unit-account").unwrap_or_default().split(':'));
+    if let [user, home, shell] = account[..] {
+        let values = [("USER", user), ("LOGNAME", user), ("HOME", home), ("SHELL", shell)];
+        assignments.extend(values.map(|(name, value)| format!("{name}={value}")));
+    }
+    assignments
+}
+
 /// Merges the sources of a unit's variables in the order of systemd.exec(5).
 fn unit_environment(facts: &Facts<'_>) -> Result<Environment, String> {
     if let Some(path) = facts.one("environment-denied") {
@@ -261,7 +290,9 @@ fn unit_environment(facts: &Facts<'_>) -> Result<Environment, String> {
     // systemd's own variables come first. It prints them as `NAME=$'a b'`, and without the `$` they can be
     // read like an environment file.
     let manager = facts.one("manager-environment").unwrap_or_default().replace("=$'", "='");
-    let mut environment = Environment::from_file(&manager);
+    let mut environment = Environment::default();
+    environment.assign(variables_set_by_systemd(facts));
+    environment.read_file(&manager);
     environment.assign(split(facts.unit("Environment").unwrap_or_default()));
     for file in facts.all("environment-file") {
         environment.read_file(file);

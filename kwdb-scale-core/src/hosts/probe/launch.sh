@@ -3,6 +3,8 @@
 environment() {
   printf '%s\n' "$1" | grep -q -e '^ExecStart=.*[$]' -e '^ExecStart=.*docker[- ]compose' || return 0
   emit "Kmanager-environment $(bound systemctl show-environment 2>/dev/null </dev/null)"
+  unit_user=$(printf '%s\n' "$1" | sed -n 's/^User=//p')
+  [ -z "$unit_user" ] || emit "Kunit-account $(bound getent passwd "$unit_user" 2>/dev/null </dev/null | cut -d : -f 1,6,7)"
   printf '%s\n' "$1" | sed -n 's/^EnvironmentFiles\{0,1\}=\(..*\) (ignore_errors=[a-z]*)$/\1/p' | while IFS= read -r pattern; do
     # systemd expands wildcards in the path.
     IFS=

@@ -203,3 +203,23 @@ fn every_restart_policy_that_can_start_a_container_is_reported() {
         assert_eq!(setup.has_restart_policy, policy != "no", "{policy}");
     }
 }
+
+#[test]
+fn variables_that_systemd_sets_itself_are_not_empty() {
+    let host = ManagedHost::new("own-variables");
+    host.scratch.file("home/bin/getent", &shell_script("echo kw:x:1:1::/home/kw:/bin/sh"), 0o755);
+    host.systemctl_prints(&[
+        "LoadState=loaded",
+        "ActiveState=inactive",
+        "MainPID=0",
+        "User=kw",
+        "StateDirectory=kwdb",
+        "ExecStart={ path=/k ; argv[]=/k/kwbase start --store=${STATE_DIRECTORY} --store=${HOME}/${USER} \
+         --certs-dir=${CREDENTIALS_DIRECTORY} ; pid=0 }",
+    ]);
+
+    let command = host.probe().unit.known().unwrap().clone().unwrap().starts.unwrap();
+
+    assert_eq!(command.stores, ["/var/lib/kwdb", "/home/kw/kw"]);
+    assert_eq!(command.certs_dir.unwrap(), "${CREDENTIALS_DIRECTORY}");
+}
