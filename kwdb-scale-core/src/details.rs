@@ -37,6 +37,9 @@ pub struct Details {
     /// [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's journals. The cluster does not
     /// record this, so `observe_details` leaves it empty.
     pub stopped: BTreeSet<NodeId>,
+    /// Nodes that the caller's journals have removed as gone. They are needed only if such a node runs again.
+    #[doc(hidden)]
+    pub gone: BTreeSet<NodeId>,
     /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.
     /// `observe_details` leaves it empty.
     pub paused_by: Option<String>,

@@ -94,6 +94,8 @@ pub enum WarningKind {
     CountCrashed = 28,
     /// The counts of a range's replicas have differed, and that could be neither confirmed nor refuted in time.
     RowsUnsettled = 29,
+    /// A node that was removed as gone is being recommissioned on its old store.
+    NodeWasGone = 30,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

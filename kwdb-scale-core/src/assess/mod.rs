@@ -210,7 +210,7 @@ pub(crate) fn run_checks(
         // replaces.
         When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
         When::Copy => (Change::as_named(&request.operation), Vec::new()),
-        _ => resolve::resolve_with_remedies(obs, request),
+        _ => resolve::resolve_with_remedies(obs, details, request),
     };
     let due = catalogue().iter().filter(|check| check.runs(when));
     // Findings about the request itself, such as an unknown host, carry the name of a check too. Drop them if

@@ -1,6 +1,7 @@
 //! Machine-readable cures for findings.
 
 use super::Choice;
+use crate::details::Details;
 use crate::observation::Observation;
 use crate::topology::{HostName, NodeClass, NodeId};
 
@@ -42,13 +43,35 @@ pub enum Remedy {
     ReplaceShort(NodeId),
 }
 
+/// Returns the cure for a node that is decommissioned and empty, but still runs.
+pub(super) fn cure_for_empty(node: NodeId, details: Option<&Details>) -> String {
+    if was_gone(node, details) {
+        format!(
+            "it was removed as gone, and its store is out of date: stop it with a scale-in of {node}; its host can \
+             then join as a new node, with --wipe-old-data"
+        )
+    } else {
+        format!("stop it with a scale-in of {node}, or recommission it")
+    }
+}
+
+fn was_gone(node: NodeId, details: Option<&Details>) -> bool {
+    details.is_some_and(|details| details.gone.contains(&node))
+}
+
 impl Remedy {
     /// Returns the remedies for nodes that are decommissioned and empty, but still run.
-    pub(super) fn for_empty(obs: &Observation, nodes: Vec<NodeId>) -> Vec<Self> {
+    pub(super) fn for_empty(obs: &Observation, details: Option<&Details>, nodes: Vec<NodeId>) -> Vec<Self> {
+        let may_return = Vec::from_iter(nodes.iter().copied().filter(|node| !was_gone(*node, details)));
+
+        let mut remedies = Vec::new();
         // No live node may leave while a member is down.
-        if obs.of_class(NodeClass::Dead).next().is_some() {
-            return vec![Self::Recommission(nodes)];
+        if obs.of_class(NodeClass::Dead).next().is_none() {
+            remedies.push(Self::StopEmpty(nodes));
         }
-        vec![Self::StopEmpty(nodes.clone()), Self::Recommission(nodes)]
+        if !may_return.is_empty() {
+            remedies.push(Self::Recommission(may_return));
+        }
+        remedies
     }
 }

@@ -4,8 +4,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::remedy::AWAIT_REPAIR;
+use super::remedy::{AWAIT_REPAIR, cure_for_empty};
 use super::{Change, Choice, Finding, Remedy, Retry, Severity};
+use crate::details::Details;
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
 use crate::observation::{HostMap, Node, Observation};
@@ -25,7 +26,7 @@ pub(super) const ALREADY: &str = "already-so";
 /// The findings belong to the checks `targets-known` and `hosts-known` (refusals) and `already-so`
 /// (information). If there is a refusal, the change must not be carried out.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
-    let (change, findings) = resolve_with_remedies(obs, &for_observation(request, obs));
+    let (change, findings) = resolve_with_remedies(obs, None, &for_observation(request, obs));
     (change, findings.into_iter().map(|(finding, _)| finding).collect())
 }
 
@@ -62,10 +63,12 @@ pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, R
 /// or is done already, with the remedies.
 pub(super) fn resolve_with_remedies(
     obs: &Observation,
+    details: Option<&Details>,
     request: &Request,
 ) -> (Change, Vec<(Finding, Vec<Remedy>)>) {
     let mut resolver = Resolver {
         obs,
+        details,
         inventory: &request.inventory,
         hosts: HostMap::new(obs, &request.inventory),
         finish: request.options.finish,
@@ -119,6 +122,7 @@ fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
 
 struct Resolver<'a> {
     obs: &'a Observation,
+    details: Option<&'a Details>,
     inventory: &'a Inventory,
     hosts: HostMap<'a>,
     finish: Finish,
@@ -259,10 +263,9 @@ impl<'a> Resolver<'a> {
             }
             // The node is marked and empty, but was left running or restarted on its old store. Waiting does
             // not help, because it never stops by itself.
-            NodeClass::Leaving if first.is_drained() => (
-                "decommissioned and empty, but still running",
-                format!("stop it with a scale-in of {id} first, or recommission it"),
-            ),
+            NodeClass::Leaving if first.is_drained() => {
+                ("decommissioned and empty, but still running", cure_for_empty(id, self.details))
+            }
             NodeClass::Leaving if first.is_silent() => ("being decommissioned", AWAIT_REPAIR.to_owned()),
             NodeClass::Leaving => {
                 ("being decommissioned", "wait until it is removed, or recommission it".to_owned())
@@ -275,7 +278,7 @@ impl<'a> Resolver<'a> {
         let message = format!("host {host}: {address} belongs to {id}, which is {what}");
         self.refuse(HOSTS, message, Some(cure), Retry::WhenFactChanges(format!("class of {id}")));
         if first.is_drained() {
-            self.suggest(Remedy::for_empty(self.obs, vec![id]));
+            self.suggest(Remedy::for_empty(self.obs, self.details, vec![id]));
         }
         Occupant::Refused
     }

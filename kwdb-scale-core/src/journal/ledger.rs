@@ -361,6 +361,14 @@ impl Ledger {
         marked.filter(|node| !has_yielded || self.stopped.contains(node)).copied().collect()
     }
 
+    /// Returns the nodes that must never start on their stores again, because this operation has marked them
+    /// or left them as gone. It need not have ended.
+    #[doc(hidden)]
+    pub fn given_up_as_gone(&self) -> BTreeSet<NodeId> {
+        let marked = self.plan.gone().into_iter().filter(|node| self.marked.contains(node));
+        marked.filter(|node| !self.cleared_marks.contains(node)).chain(self.lost.iter().copied()).collect()
+    }
+
     /// Returns the nodes that an undo may recommission: those that this operation marked, and has neither
     /// tried to stop nor removed as dead. Nodes that were already marked before the operation began are
     /// excluded.

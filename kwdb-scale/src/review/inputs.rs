@@ -8,7 +8,7 @@ use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
 use kwdb_scale_core::execute::{Awaited, Caller};
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, is_default};
 use kwdb_scale_core::ports::StoreContent;
@@ -109,6 +109,14 @@ impl Cluster {
     pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
         details.paused_by = self.paused_by(observation).await;
+
+        // Finding these reads all journals, and matters only for a removed node that runs again.
+        if observation.nodes.values().any(Node::is_drained)
+            && let Some(cluster) = observation.cluster_id.known()
+            && let Ok(history) = self.history_of(cluster).await
+        {
+            details.gone.extend(history.operations().flat_map(|past| past.ledger().given_up_as_gone()));
+        }
     }
 
     /// Adds to `details` the nodes whose process is known to have exited because an operation stopped it.

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, Cluster, Error, Finish, NodeClass, NodeId, Recommission};
+use kwdb_scale::{
+    Change, Cluster, Cure, Error, Finish, NodeClass, NodeId, OldData, Recommission, WarningKind,
+};
 
 use crate::property::sweep;
 
@@ -117,4 +119,33 @@ fn kill_n4_and_decommission_it_by_hand(world: &World) {
     world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
     let until_members_see_mark = Duration::from_secs(2);
     world.advance(until_members_see_mark);
+}
+
+#[tokio::test]
+async fn node_that_was_removed_as_gone_returns_only_as_a_new_one() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let apply = async |change| {
+        let plan = cluster.plan_within(change, Duration::from_secs(600)).await.unwrap();
+        let consent = plan.consent().unwrap_or_default();
+        cluster.start(plan.approve(consent)).await.unwrap().wait().await.unwrap();
+    };
+    world.kill("n4");
+    world.advance(Duration::from_secs(60));
+    apply(Change::remove(["n4"]).gone()).await;
+    assert!(world.restart("n4"));
+    world.advance(Duration::from_secs(60));
+
+    let recommission = Recommission::plan(&cluster, ["n4"]).await.unwrap();
+    assert!(recommission.warnings().iter().any(|warning| warning.kind == WarningKind::NodeWasGone));
+
+    let refusal = cluster.plan(Change::add(["n4"])).await.unwrap_err();
+    assert!(refusal.to_string().contains("--wipe-old-data"), "{refusal}");
+    let cures = refusal.cures();
+    assert!(!cures.iter().any(|cure| matches!(cure, Cure::Recommission(_))), "{cures:?}");
+    let Some(Cure::Plan(scale_in)) = cures.first() else { panic!("{cures:?}") };
+
+    apply(scale_in.clone()).await;
+    apply(Change::add(["n4"]).old_data(OldData::MoveAside).await_balance(false)).await;
+    assert_eq!(world.node_on("n4"), Some(NodeId(5)));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::sickness::{describe, diagnosis_of};
 use super::subjects::{comma_separated, name};
 use super::{Problem, gone, take_over};
-use crate::assess::remedy::AWAIT_REPAIR;
+use crate::assess::remedy::{AWAIT_REPAIR, cure_for_empty};
 use crate::assess::{Context, OperationKind, Remedy, Retry};
 use crate::fact::Fact;
 use crate::observation::Node;
@@ -201,8 +201,8 @@ pub(super) fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
                  with its old store",
                 name(n)
             ))
-            .cure(format!("stop it with a scale-in of {}, or recommission it", n.id))
-            .remedies(Remedy::for_empty(cx.obs, marked_nodes(cx, Node::is_drained)))
+            .cure(cure_for_empty(n.id, cx.details))
+            .remedies(Remedy::for_empty(cx.obs, cx.details, marked_nodes(cx, Node::is_drained)))
         })
         .collect()
 }

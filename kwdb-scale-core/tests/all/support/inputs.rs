@@ -77,6 +77,7 @@ fn alter_configuration(observation: &mut Observation, details: &mut Details) {
 
 fn alter_journals(observation: &mut Observation, details: &mut Details) {
     details.stopped.extend(observation.nodes.keys());
+    details.gone.extend(observation.nodes.keys());
     details.paused_by = Some("altered".to_owned());
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::request::{Inventory, NodeRef};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
@@ -97,6 +97,11 @@ impl Recommission {
         };
 
         let history = cluster.history().await;
+        if let Ok(history) = &history {
+            let were_gone =
+                planned.marked.iter().filter(|id| was_removed_as_gone(**id, history, &observation));
+            planned.warnings.extend(were_gone.map(|id| was_gone_warning(*id)));
+        }
         if let Err(error) = history.and_then(|history| planned.choose_undo(&history, &observation)) {
             let text = format!("the journals cannot be read, so no operation is undone: {error}");
             planned.warnings.push(Warning::new(WarningKind::OtherOperation, text));
@@ -216,6 +221,20 @@ fn find_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
         return Some(ended_repair_warning(id));
     }
     (node.draining == Fact::Known(true)).then(|| drained_warning(id))
+}
+
+/// A node that returns before its repair has emptied it is still needed, and may be kept.
+fn was_removed_as_gone(id: NodeId, history: &History, observation: &Observation) -> bool {
+    observation.nodes.get(&id).is_some_and(Node::is_drained)
+        && history.operations().any(|past| past.ledger().given_up_as_gone().contains(&id))
+}
+
+fn was_gone_warning(id: NodeId) -> Warning {
+    let text = format!(
+        "{id} was removed as gone, and should not return on its old store, which is out of date and may be \
+         damaged; scale it in, and add its host again with --wipe-old-data"
+    );
+    Warning::new(WarningKind::NodeWasGone, text).with_node(id)
 }
 
 fn ended_repair_warning(id: NodeId) -> Warning {
