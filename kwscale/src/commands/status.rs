@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
-use kwdb_scale::{Cluster, RowStatus, Status};
+use futures_util::future::{join, join_all};
+use kwdb_scale::{Cluster, Error, RowStatus, Status};
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::kwbase::TrySudo;
 use kwdb_scale_core::kwbase::parse::StatusRow;
+use kwdb_scale_core::request::InventoryHost;
 use kwdb_scale_core::topology::HostName;
 use serde_json::{Value, json};
-use kwdb_scale_core::kwbase::TrySudo;
+use tokio::time::timeout;
 
 use super::rows;
 use crate::cli::Global;
@@ -17,9 +22,12 @@ use crate::screen::Names;
 use crate::screen::deploy_status::{DeployStatus, print_deploy_statuses};
 use crate::screen::history::describe_running;
 use crate::screen::operations::Overview;
+use crate::screen::outage::{AskedHost, Outage};
 use crate::screen::status::Report;
 use crate::screen::unwatched::{self, warn_of_unguarded_decommission};
 use crate::terminal::Ui;
+
+const HOSTS_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The parts of a status that are read only on request.
 #[derive(Clone, Copy)]
@@ -57,8 +65,8 @@ pub(crate) async fn status(
     let observation = match cluster.observe().await {
         Ok(observation) => observation,
         Err(e) => {
-            // The cluster cannot be read. Before failing, print what the journals say: the last operation,
-            // the dangers that it left, and the nodes that must stay off.
+            // The cluster cannot be read. Before failing, print what the journals say: the last operation, and
+            // the dangers that it left.
             if !ui.json() && overview.running.is_none() {
                 print_last(ui, &overview);
             }
@@ -70,13 +78,7 @@ pub(crate) async fn status(
                     ui.say(format_args!("{warning}. {advice}"));
                 }
             }
-
-            let removed =
-                Overview::read_all(global, journal, &cluster).await.unwrap_or(overview).removed_node_names();
-            if !ui.json() && !removed.is_empty() {
-                ui.show(format_args!("removed, and never start again: {}\n\n", removed.join(", ")));
-            }
-            return Err(e.into());
+            return Err(explain_outage(ui, &cluster, e).await);
         }
     };
 
@@ -120,6 +122,46 @@ pub(crate) async fn status(
     let rows = rows::compare(ui, &cluster).await?;
     rows::print(ui, &rows, &Names::from_observation(&observation, &cluster.inventory()));
     Ok(rows::exit_of(&rows))
+}
+
+/// Asks the hosts of a cluster that does not answer, and says which nodes to start.
+async fn explain_outage(ui: &Ui, cluster: &Cluster, error: Error) -> Failure {
+    // The members have answered, if only to reject the login.
+    if !error.is_transient() {
+        return error.into();
+    }
+
+    let (hosts, history) = join(ask_hosts(cluster), cluster.journalled()).await;
+    let outage = Outage::new(&hosts, &history.unwrap_or_default());
+    let lines = outage.lines();
+
+    let mut failure = Failure::from(error);
+    if outage.has_stopped_nodes() && !ui.verbose {
+        failure.message =
+            "the cluster cannot be read; start the stopped nodes without waiting for each, and try \
+                           again in a minute; if a node exits at each start, see \"After a power cut\" in \
+                           docs/operations.md"
+                .to_owned();
+    }
+    if ui.json() {
+        failure.message = [vec![failure.message], lines].concat().join("\n");
+    } else if !lines.is_empty() {
+        ui.show(format_args!("{}\n\n", lines.join("\n")));
+    }
+    failure
+}
+
+async fn ask_hosts(cluster: &Cluster) -> Vec<AskedHost> {
+    let lifecycle = &cluster.ports().lifecycle;
+    let ask = async |(name, host): (HostName, InventoryHost)| {
+        let facts = match timeout(HOSTS_DEADLINE, lifecycle.inspect(&name)).await {
+            Ok(Ok(facts)) => Fact::Known(facts),
+            Ok(Err(error)) if !error.kind().is_transient() => Fact::Unknown(error.chain()),
+            _ => Fact::unknown("the machine is off, or does not answer"),
+        };
+        AskedHost { name, address: host.address, facts }
+    };
+    join_all(cluster.inventory().hosts.into_iter().map(ask)).await
 }
 
 /// Returns the JSON of `kwscale status`. It is `status`, with a journal path and the next commands added to
@@ -182,5 +224,5 @@ async fn read_deploy_statuses(cluster: &Cluster) -> BTreeMap<HostName, DeploySta
         };
         (host, status)
     };
-    futures_util::future::join_all(hosts.map(ask)).await.into_iter().collect()
+    join_all(hosts.map(ask)).await.into_iter().collect()
 }

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kwdb_scale::{Cluster, History, Past, PastStep, Snapshot, Why};
-use kwdb_scale_core::execute::{End, StreamGap};
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::execute::StreamGap;
 use serde::Serialize;
 
 use super::history::{describe_result, describe_running, describe_times_and_steps, operations_table};
@@ -89,28 +88,6 @@ impl<'a> Overview<'a> {
             None if !self.is_known => "last operation: unknown".to_owned(),
             None => format!("no operation is recorded in {}", self.survey.journals),
         }
-    }
-
-    /// Returns the names of the nodes that the recorded operations removed, except those whose hosts have
-    /// joined again.
-    pub(crate) fn removed_node_names(&self) -> Vec<String> {
-        let mut removed: Vec<(Option<HostName>, String)> = Vec::new();
-        let operations: Vec<&Past> = self.survey.history.operations().collect();
-
-        // Go from the oldest to the newest, so that a later join cancels a removal.
-        for past in operations.into_iter().rev() {
-            let ledger = past.ledger();
-            let plan = &past.ledger().plan;
-            removed.retain(|(host, _)| host.as_ref().is_none_or(|host| !ledger.joined.contains_key(host)));
-
-            if matches!(ledger.ended, Some(End::Done(_))) {
-                for &node in &plan.change.remove {
-                    let host = plan.leaving(node).and_then(|leaving| leaving.host.clone());
-                    removed.push((host, plan.name_of(node)));
-                }
-            }
-        }
-        removed.into_iter().map(|(_, name)| name).collect()
     }
 
     /// Returns the path that commands need in `--journal`, or `None` if they find the operation without it.

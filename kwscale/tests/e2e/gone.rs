@@ -40,6 +40,24 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
     lab.set_control("command-line");
     kill_node_and_await_its_death(case, &lab, 5);
     remove_dead_n5_despite_a_damaged_journal(&lab);
+    status_says_which_nodes_to_start(case, &lab);
+}
+
+fn status_says_which_nodes_to_start(case: &Case, lab: &TestLab<'_>) {
+    for host in ["n1", "n2", "n3"] {
+        lab.lab_command("kill", &[host]);
+    }
+
+    lab.kwscale(&["status"]).exit(REFUSED).says(&[
+        "stopped: n1, n2, n3; start each",
+        "must stay off: ",
+        "n5 (node 5)",
+    ]);
+
+    for host in ["n1", "n2", "n3"] {
+        lab.lab_command("restart", &[host]);
+    }
+    case.until("the cluster answers again", 120, || lab.try_status().is_some());
 }
 
 fn refusal_suggests_gone(case: &Case, lab: &TestLab<'_>) {
