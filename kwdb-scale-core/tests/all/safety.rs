@@ -221,10 +221,7 @@ fn wipe_is_refused_if_another_node_last_used_the_directory() {
     let used_by_member = last_used_by(address(4).as_str());
     assert_refused(&used_by_member, "/data/n5 of host h5 belongs to node 4, which is a live member");
     let cures = |answer: &Answer| answer.objections.iter().filter_map(|o| o.cure.clone()).collect::<String>();
-    assert!(
-        cures(&used_by_member).starts_with("leave it alone: that node uses this data"),
-        "{used_by_member}"
-    );
+    assert!(cures(&used_by_member).starts_with("leave it alone, and keep that node"), "{used_by_member}");
 
     assert_refused(&last_used_by("10.9.9.9:26257"), "advertised 10.9.9.9:26257, not by node 5");
 }

@@ -135,8 +135,14 @@ impl Cluster {
                 nodes.extend(hosts.removed_from(host));
             }
             if nodes.is_empty() {
-                let why =
-                    format!("no node of the cluster advertises the address of host {host}; give the node id");
+                // An id would be answered for that node's own host, and not for a copy of its store.
+                let cure = match question {
+                    Question::SafeToWipe => {
+                        "to learn whose data it has, or whether that is a copy, check a scale-out by it"
+                    }
+                    _ => "give the node id",
+                };
+                let why = format!("no node of the cluster advertises the address of host {host}; {cure}");
                 return Err(Error::port(question.name(), PortError::new(PortErrorKind::UnknownNode, why)));
             }
             ids.extend(nodes.iter().map(|node| node.id));

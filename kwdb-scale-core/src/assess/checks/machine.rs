@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use super::Problem;
+use super::clones::ClonedHost;
 use super::subjects::{Joining, comma_separated, joining_machines, lacks_unit};
 use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
@@ -141,14 +142,15 @@ pub(super) fn check_not_running(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         }
 
-        let message = format!("KWDB is already running on host {}", new.host);
-        let cure = match new.facts.stores.iter().find_map(|store| node_of(cx.obs, store)) {
-            Some(node) => {
-                format!("that is {} of this cluster: leave it alone, and name another host", node.id)
-            }
-            None => "check which cluster it belongs to; stop it only if it has none, and otherwise name \
-                     another host"
-                .to_owned(),
+        let mut message = format!("KWDB is already running on host {}", new.host);
+        let cure = if let Some(clone) = ClonedHost::find(cx, new.facts) {
+            message.push_str(&format!(": it is {}", clone.describe()));
+            clone.cure()
+        } else if let Some(node) = new.facts.stores.iter().find_map(|store| node_of(cx.obs, store)) {
+            format!("that is {} of this cluster: leave it alone, and name another host", node.id)
+        } else {
+            "check which cluster it belongs to; stop it only if it has none, and otherwise name another host"
+                .to_owned()
         };
         found.push(
             Problem::new(message).evidence(lines).cure(cure).retry(new.retry_when_changed("processes")),

@@ -6,6 +6,7 @@ mod authority;
 mod capacity;
 mod catalogue;
 mod certificates;
+mod clones;
 mod cluster;
 mod configuration;
 mod flags;

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::Problem;
-use super::subjects::{comma_separated, joining};
+use super::clones::ClonedHost;
+use super::subjects::{comma_separated, joining, own_first_store};
 use crate::assess::disks::node_of;
 use crate::assess::safety::{
     Answer, IN_USE_CURE, KEEP_EXPORTS, KEEP_LAST_COPY, exports_message, last_copies, safe_to_move,
@@ -73,14 +74,6 @@ pub(super) fn check_startable(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns the host of a node and its first store, if that store has the node's address in it.
-fn own_first_store<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, &'a StoreFacts)> {
-    let host = cx.hosts.host_of(node)?;
-    let store = cx.host_facts(host)?.stores.first()?;
-    let advertised = store.advertised.known()?.as_ref()?;
-    (node.address.known() == Some(advertised)).then_some((host, store))
-}
-
 /// Reports the exports on the hosts of leaving nodes. A decommission moves only replicas.
 pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
     let hosts = cx.leaving.iter().filter_map(|node| cx.host_facts(cx.hosts.host_of(node)?));
@@ -102,6 +95,12 @@ const MOVE_CORRUPT_STORE: &str =
 
 /// Reports that a store of the joining `host` belongs to `node`, which is not removed.
 fn other_nodes_store_problem(cx: &Context<'_>, host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
+    let retry = Retry::WhenFactChanges(format!("store of host {host}"));
+    if let Some(clone) = cx.host_facts(host).and_then(|facts| ClonedHost::find(cx, facts)) {
+        let message = format!("store {} of host {host} is {}", store.path, clone.describe());
+        return Problem::new(message).cure(clone.cure()).retry(retry);
+    }
+
     let class = if node.class == NodeClass::Member { "a live member" } else { "which is not removed" };
     let cure = if cx.states_gone(node) {
         MOVE_CORRUPT_STORE.to_owned()
@@ -111,7 +110,7 @@ fn other_nodes_store_problem(cx: &Context<'_>, host: &HostName, store: &StoreFac
 
     Problem::new(format!("store {} of host {host} is that of {}, {class}", store.path, node.id))
         .cure(cure)
-        .retry(Retry::WhenFactChanges(format!("store of host {host}")))
+        .retry(retry)
 }
 
 /// Returns a problem if a node is running on a host's directories. It may be a member, even if the address in

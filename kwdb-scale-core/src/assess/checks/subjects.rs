@@ -2,7 +2,7 @@
 
 use crate::assess::Context;
 use crate::fact::Fact;
-use crate::host_facts::{HostFacts, Machine, Owner};
+use crate::host_facts::{HostFacts, Machine, Owner, StoreFacts};
 use crate::observation::{Means, Node};
 use crate::request::Request;
 use crate::topology::HostName;
@@ -66,4 +66,12 @@ pub(super) fn reinspect_cure(host: &HostName) -> String {
 /// otherwise.
 pub(super) fn marks_on_hosts(cx: &Context<'_>) -> bool {
     cx.obs.means.as_ref().is_none_or(Means::marks_on_hosts)
+}
+
+/// Returns the host of a node and its first store, if that store has the node's address in it.
+pub(super) fn own_first_store<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, &'a StoreFacts)> {
+    let host = cx.hosts.host_of(node)?;
+    let store = cx.host_facts(host)?.stores.first()?;
+    let advertised = store.advertised.known()?.as_ref()?;
+    (node.address.known() == Some(advertised)).then_some((host, store))
 }

@@ -99,7 +99,9 @@ fn other_owner_objection(
     if let Some(node) = other_node {
         let message =
             format!("{path} of host {name} belongs to {}, which is {}", node.id, describe_class(node));
-        return Some((message, IN_USE_CURE));
+        let cure = "leave it alone, and keep that node; if its own host has its store too, this is a copy, as on a \
+                    cloned machine: end any process on it with kill -9, and empty it by hand";
+        return Some((message, cure));
     }
     if at_address.iter().any(|node| nodes.contains(&node.id)) {
         return None;

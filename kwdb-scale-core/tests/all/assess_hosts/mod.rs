@@ -277,6 +277,43 @@ fn fill_store_of_node_2(scene: &mut Scene, files: &[&str]) {
     store.advertised = Fact::Known(Some(address(2)));
 }
 
+fn scene_where_new_host_has_the_store_of_node_2() -> Scene {
+    let mut scene = Scene::five_members();
+    fill_store_of_node_2(&mut scene, &["kwbase.start_mode", "CURRENT"]);
+    let original = scene.cluster.host_mut(2).stores[0].clone();
+    let store = &mut scene.cluster.host_mut(NEW_HOST).stores[0];
+    store.content = original.content;
+    store.advertised = original.advertised;
+    scene
+}
+
+#[test]
+fn store_that_the_members_own_machine_has_too_is_called_a_copy() {
+    let mut scene = scene_where_new_host_has_the_store_of_node_2();
+    let words = ["a copy of node 2", "keep node 2 on host h2", "kill -9", "empty /data/n6"];
+    scene.assert_join_refused("host-store-empty", &words);
+
+    scene.machine(NEW_HOST).processes = Fact::Known(vec![process(STORE)]);
+    let running = scene.finding(scale_out(&[NEW_HOST]), "host-not-running").unwrap();
+    assert_contains_all(&running.to_string(), &words);
+}
+
+#[test]
+fn store_that_may_be_the_members_own_directory_is_left_alone() {
+    let mut shared_disk = scene_where_new_host_has_the_store_of_node_2();
+    let Fact::Known(space) = &mut shared_disk.machine(NEW_HOST).file_systems[0].space else { panic!() };
+    space.source = "filer:/kwdb".to_owned();
+
+    let mut same_machine = scene_where_new_host_has_the_store_of_node_2();
+    let addresses = same_machine.machine(NEW_HOST).addresses.clone();
+    same_machine.machine(2).addresses = addresses;
+
+    for scene in [shared_disk, same_machine] {
+        let finding = scene.finding(scale_out(&[NEW_HOST]), "host-store-empty").unwrap();
+        assert_contains_all(&finding.to_string(), &["leave it alone"]);
+    }
+}
+
 /// Without the file `kwbase.start_mode` in its store, a running node cannot be started again.
 #[test]
 fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
