@@ -1,6 +1,7 @@
 //! Checks that leaving hosts do not hold the only copy of the CA's private key, or of the installer's list of
 //! nodes.
 
+use super::subjects::is_installed_by;
 use super::{Problem, authority};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
@@ -226,14 +227,33 @@ pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
             }
         }
 
-        if has_node_file(facts) && !others.iter().any(|(_, other)| has_node_file(other)) {
+        if has_node_file(facts) && !others.iter().any(|(_, other)| will_have_node_file(cx, other)) {
             let message = format!("host {host} leaves, and no other known host has {NODE_FILE}");
-            let cure = "copy the installer's directory and /etc/kaiwudb/info to a remaining node, so that \
-                        deploy.sh can be run there";
+            let heir = match others.iter().find_map(|(_, other)| model_of(other)) {
+                Some(model) => format!("host {model}, from which the new hosts are installed"),
+                None => "a host that remains or joins".to_owned(),
+            };
+            let cure = format!(
+                "copy the installer's directory and /etc/kaiwudb/info to {heir}, so that deploy.sh can still be run"
+            );
             found.push(Problem::new(message).cure(cure).retry(retry_when_changed()));
         }
     }
     found
+}
+
+/// An installation copies its model's file. The model is known only while planning, and another check refuses
+/// an installation without one.
+fn will_have_node_file(cx: &Context<'_>, facts: &HostFacts) -> bool {
+    if !cx.change.add.contains(&facts.host) || !is_installed_by(cx.request, facts) {
+        return has_node_file(facts);
+    }
+    model_of(facts).and_then(|model| cx.host_facts(model)).is_none_or(has_node_file)
+}
+
+fn model_of(facts: &HostFacts) -> Option<&HostName> {
+    let installation = facts.setup.installation.as_ref()?.as_ref().ok()?;
+    Some(&installation.model)
 }
 
 /// Returns a problem if a leaving host that could not be inspected is configured to have the CA's key.

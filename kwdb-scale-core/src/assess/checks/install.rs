@@ -81,6 +81,11 @@ fn candidate_models<'a>(
     // leave first.
     if request.operation.is_one_by_one() {
         members.extend(leaving.into_iter().rev());
+    } else if members.is_empty() && !leaving.is_empty() {
+        return Err((
+            "all members leave at once, so none can be copied".to_owned(),
+            "replace them one by one".to_owned(),
+        ));
     }
     let mut members: Vec<&HostName> = members.into_iter().filter_map(|node| hosts.host_of(node)).collect();
 
