@@ -86,13 +86,12 @@ pub(crate) fn prepare_journal_dir(
     let dir = given.and_then(directory_of).unwrap_or(configured).to_owned();
 
     // The lock file is always in the configured directory, even if `--journal` names another.
-    for needed in [dir.as_path(), configured] {
+    let by_key = format!("give another as `journal` in {}", global.cluster.display());
+    for (needed, cure) in [(configured, by_key.as_str()), (dir.as_path(), "give another with --journal")] {
         create_writable_dir(needed).map_err(|e| {
+            let needed = needed.display();
             Failure::usage(format!(
-                "the journal directory {} cannot be used: {e}; nothing was done; give another with \
-                 --journal or as `journal` in {}",
-                needed.display(),
-                global.cluster.display()
+                "the journal directory {needed} cannot be used: {e}; nothing was done; {cure}"
             ))
         })?;
     }

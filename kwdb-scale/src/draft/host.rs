@@ -245,6 +245,9 @@ impl HostDraft {
         };
         if self.is_in_container {
             self.note_container_settings();
+        } else if keeper.is_none() && program == "./kwbase" {
+            // That is how KWDB's manual starts a node in its image.
+            self.notes.push("The node may run in a container; if so, see docs/containers.md".to_owned());
         }
 
         // The default program is not written out.

@@ -199,6 +199,7 @@ fn values_that_cannot_be_determined_become_comments() {
         r#"# stores = ["data"]  # relative to the directory"#,
         r#"# program = "./kwbase"  # relative"#,
         r#"# pid_file = "run/pid"  # relative"#,
+        "# The node may run in a container",
         r#"# stores = ["/kaiwudb/deploy/kwdb-container"]  # inside its container"#,
         r#"# owner = "container""#,
         "# The start command is not known",

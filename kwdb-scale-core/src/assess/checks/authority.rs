@@ -56,7 +56,9 @@ pub(super) fn check_can_issue(cx: &Context<'_>) -> Vec<Problem> {
         Some(Fact::Unknown(why)) => {
             let message = format!("certificates were requested ({method}), but cannot be made: {why}");
             let cure = match other_key_holders(cx).as_slice() {
-                [] => cure,
+                [] => format!(
+                    "if the CA's certificate is not beside its key, name it as ca_crt; otherwise {cure}"
+                ),
                 hosts => format!("set ca_host to a host that has a ca.key too: {}", comma_separated(hosts)),
             };
             let problem = Problem::new(message).caused_by(why).cure(cure);

@@ -59,6 +59,16 @@ pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// The words of the dynamic linker.
+const MISSING_LIBRARY: &str = "error while loading shared libraries";
+
+fn library_path_cure(host: &HostName) -> String {
+    format!(
+        "install that library, or give host {host} the absolute path of its directory: \
+         env = {{ LD_LIBRARY_PATH = \"/PATH/TO/lib\" }}"
+    )
+}
+
 /// Checks that each new host that is installed already has a release which some running node has too.
 pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
     // The members may run different releases during a repair.
@@ -79,7 +89,10 @@ pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
         };
 
         let problem = match (build, newest) {
-            (Fact::Unknown(why), _) => Problem::unknown(&format!("the kwbase release of {place}"), why),
+            (Fact::Unknown(why), _) => {
+                let problem = Problem::unknown(&format!("the kwbase release of {place}"), why);
+                if why.contains(MISSING_LIBRARY) { problem.cure(library_path_cure(host)) } else { problem }
+            }
             (Fact::Known(_), None) => Problem::new("the cluster's release is unknown"),
             (Fact::Known(build), _) if builds.contains(&build) => continue,
             (Fact::Known(build), Some(members)) => {
