@@ -94,7 +94,9 @@ impl Finding {
     /// Returns `true` for a finding that every change of its kind has: a note of KWDB's manual, or the way in
     /// which nodes are controlled.
     pub fn is_standing(&self) -> bool {
-        let is_note = self.check.starts_with("note-") && self.check != "note-single-replica";
+        // These two ask the operator to do something.
+        let is_task = ["note-single-replica", "note-clients"].contains(&self.check.as_str());
+        let is_note = self.check.starts_with("note-") && !is_task;
         self.severity == Severity::Info && (is_note || self.check == "means")
     }
 

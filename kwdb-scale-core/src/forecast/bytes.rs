@@ -247,6 +247,7 @@ fn series_by_disk(census: &Fact<RangeCensus>, disks: Disks<'_>, plan: &Plan, nod
     match disks.of_series(node) {
         Ok(Some(series)) if series.is_own => Fact::Known(disks.series_bytes(node, &series)),
         Ok(_) => Fact::unknown(format!("{} reports one size for both", display_name(plan, node))),
-        Err(why) => Fact::Unknown(why),
+        // The findings about its host have the cause.
+        Err(_) => Fact::unknown(format!("the disks of {} were not measured", display_name(plan, node))),
     }
 }

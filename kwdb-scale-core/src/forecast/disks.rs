@@ -106,8 +106,9 @@ fn disk_uses(
     let staying = &remaining_members(obs, plan);
     let hosts = HostMap::new(obs, &plan.request.inventory);
     let disks = Disks::new(&hosts);
-    if let Some(why) = disks.unknown_series(staying).into_iter().next() {
-        return Err(format!("a time-series disk was not read: {why}"));
+    // A finding names the hosts and the causes.
+    if !disks.unknown_series(staying).is_empty() {
+        return Err("a time-series disk was not read".to_owned());
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
 

@@ -56,7 +56,7 @@ impl Plan {
         if let Some(stale) = self.findings.iter().find(|finding| finding.check == "join-lists") {
             lines.extend(stale.cure.clone());
         } else if !addresses.is_empty() {
-            lines.push(format!("take {} out of the --join lists of all other nodes", addresses.join(", ")));
+            lines.push(format!("take {} out of those --join lists that have it", addresses.join(" and ")));
         }
         lines
     }

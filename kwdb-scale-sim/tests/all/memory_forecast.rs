@@ -379,7 +379,7 @@ async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
     // The total is known, but not how it divides into relational and time-series data.
     assert!(estimate.bytes.known().is_some(), "{estimate:?}");
     assert!(estimate.relational_bytes.known().is_none(), "{estimate:?}");
-    let start_of_reason = "time-series: unknown, because the disks of host n4 were not";
+    let start_of_reason = "time-series: unknown, because the disks of n4 were not measured";
     assert!(estimate.to_string().contains(start_of_reason), "{estimate}");
 }
 

@@ -66,12 +66,29 @@ async fn findings_of_adding_n4(world: &World) -> String {
     format!("{:?}", plan.findings)
 }
 
+fn three_members_with_disks_over_half_full(release: &str) -> World {
+    let config = Config { store_capacity: 8 << 30, store_foreign: 0, ..Config::release(release) };
+    let world = World::started_with(config, StartMode::MultiReplica, 3);
+    world.cluster().set_series_compression(1.try_into().unwrap());
+
+    let table = TableSpec::new("ts", "large", 5);
+    let table = TableSpec { kind: RangeKind::TimeSeries, bytes_per_range: 1 << 30, ..table };
+    world.cluster().create_table(table).unwrap();
+    world.add_host(SimHost::numbered(4));
+    world.advance(Duration::from_secs(1800));
+    world
+}
+
+#[tokio::test]
+async fn plan_of_a_scale_out_is_silent_about_space_that_no_member_needs() {
+    let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 1 }.with_empty_host();
+    assert!(!findings_of_adding_n4(&world).await.contains("ts-space"));
+}
+
 #[tokio::test]
 async fn plan_of_a_scale_out_says_that_kwdb_frees_the_space_of_moved_time_series_data() {
     for release in ["V3.1.0", "V3.0.0"] {
-        let world = SeriesCluster { release, members: 3, tables: 1 }.with_empty_host();
-
-        let findings = findings_of_adding_n4(&world).await;
+        let findings = findings_of_adding_n4(&three_members_with_disks_over_half_full(release)).await;
 
         assert!(findings.contains("KWDB frees that space by itself"), "{release}");
 

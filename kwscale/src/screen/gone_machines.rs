@@ -11,6 +11,9 @@ use crate::terminal::Ui;
 /// `--gone`.
 pub(crate) fn describe_gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
     let hosts = plan.gone().into_iter().filter_map(|node| plan.leaving(node)?.host.clone());
+
+    // A host that joins again runs its new node with the same service and paths.
+    let hosts = hosts.filter(|host| !plan.change.add.contains(host));
     hosts.filter_map(|name| describe_services_and_stores(cluster, &name)).collect()
 }
 
@@ -30,14 +33,14 @@ fn describe_services_and_stores(cluster: &Cluster, name: &HostName) -> Option<St
         what.push(format!("container {CONTAINER}"));
     }
     what.extend(host.stores.iter().map(|store| format!("store {}", store.path)));
-    Some(format!("host {name}: {}", what.join(", ")))
+    Some(format!("the old node on host {name} has: {}", what.join(", ")))
 }
 
 /// After a successful removal with `--gone`, names the services and stores that must never be started again.
 pub(crate) fn warn_never_start_again(ui: &Ui, exit: Exit, machines: &[String]) {
     if exit == Exit::Done {
         for line in machines {
-            ui.say(format_args!("never start again: {line}"));
+            ui.say(line);
         }
     }
 }

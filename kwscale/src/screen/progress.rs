@@ -40,8 +40,16 @@ pub(crate) async fn follow(ui: Ui, mut events: Events) {
     }
 
     let mut filter = EventFilter::default();
+    let mut last_step = None;
     while let Some(event) = events.next().await {
         let Event::Progress { progress, .. } = &event else { continue };
+        match progress {
+            Progress::StepStarted { of, .. } => last_step = Some(*of),
+            // The result, which is printed next, has the note of the last step.
+            Progress::StepDone { step, .. } if Some(*step) == last_step => continue,
+            _ => {}
+        }
+
         let is_wanted_detail = ui.verbose && matches!(progress, Progress::Detail { .. });
         if filter.admits(&event) || is_wanted_detail {
             let indent = if matches!(progress, Progress::StepStarted { .. }) { "" } else { "      " };

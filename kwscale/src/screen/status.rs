@@ -206,7 +206,7 @@ impl Report<'_> {
             text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
         }
 
-        text.push_str("disk: as KWDB reports it; the hosts command shows df, and time-series disks\n");
+        text.push_str("disk: counts reserved blocks as used; hosts and plans show df's figure\n");
         match &self.0.ranges {
             Some(ranges) => text.push_str(&describe_ranges(ranges)),
             None => text.push_str("ranges: unknown\n"),

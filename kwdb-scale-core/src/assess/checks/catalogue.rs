@@ -7,8 +7,8 @@ use super::When::{Copy, Installed, Mark, Plan, Start, Status};
 use super::{
     Check, Input, Problem, Severities, Subject, When, addresses, authority, capacity, certificates, cluster,
     configuration, flags, free_space, gone, holders, hosts, install, localities, machine, means, members,
-    memory, mounts, names, network, notes, owner, ports, processes, ranges, rate, replica_rows, script, series,
-    series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
+    memory, mounts, names, network, notes, owner, ports, processes, ranges, rate, replica_rows, script,
+    series, series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
 use crate::assess::{Context, Severity};
@@ -1733,11 +1733,11 @@ static CATALOGUE: &[Check] = &[
     Check {
         name: "ts-space",
         what: "the [disk space](time-series.md#disk-space) of time-series ranges that move to a new node \
-               returns only after days",
+               returns only after days; said if data fills half of a disk",
         source: "observed on V3.2.1",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
         repair: Same,
-        inputs: &[Cluster],
+        inputs: &[Cluster, Hosts],
         when: &[Plan, Start],
         subject: None,
         run: series::warn_scale_out_frees_no_space,

@@ -68,17 +68,16 @@ pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     )
 }
 
-/// Notes what the removal means for the node's SQL clients. In the message, "the page" means the page on
-/// scaling in KWDB's manual.
 pub(super) fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
-    let stop = match cx.request.options.finish {
+    note(match cx.request.options.finish {
         Finish::Stop => {
-            "clients must leave the node before it is stopped: open transactions may see SQLSTATE 57P01 \
-             or a closed connection"
+            "move clients off each leaving node: it serves SQL until it is stopped, and open transactions then \
+             fail (SQLSTATE 57P01)"
         }
-        Finish::LeaveDrained => "it stays running and serving until it is quit (the page's optional step)",
-    };
-    note(format!("a decommissioning node keeps serving SQL; {stop}"))
+        Finish::LeaveDrained => {
+            "move clients off each leaving node before you quit it: it serves SQL until then"
+        }
+    })
 }
 
 /// Estimates the replica moves if nodes with `counts` replicas leave a cluster of `members` live nodes in

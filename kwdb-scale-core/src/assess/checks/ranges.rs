@@ -199,6 +199,12 @@ pub(super) fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
+    // The metrics lag behind the descriptors, and a scale-out endangers no replica.
+    let is_whole = cx.health.known().is_some_and(|health| health.is_good() && health.unclear.is_empty());
+    if is_whole && cx.change.remove.is_empty() {
+        return Vec::new();
+    }
+
     let message = format!(
         "the nodes' metrics report {} unavailable and {under} under-replicated ranges",
         sums.unavailable

@@ -4,7 +4,9 @@ use super::{Problem, balances_series};
 use crate::assess::Context;
 use crate::comparison::rule_that_keeps_duplicates;
 use crate::fact::Fact;
+use crate::observation::Node;
 use crate::policy::DEDUP_RULE;
+use crate::rows::StoreRow;
 use crate::version::Capabilities;
 use crate::words::SERIES_SPACE_RETURNS;
 
@@ -52,14 +54,26 @@ pub(super) fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure)]
 }
 
-/// Warns that a scale-out frees no disk space on the members at first.
+/// Warns that a scale-out frees no disk space on the members at first, if one of them may need that.
 pub(super) fn warn_scale_out_frees_no_space(cx: &Context<'_>) -> Vec<Problem> {
     let grows = cx.change.add.len() > cx.change.remove.len();
     if !grows || !cx.moves_series() || !balances_series(cx.obs, cx.request) {
+        return Vec::new();
+    }
+    if !cx.staying.iter().any(|node| may_fill_half_a_disk(cx, node)) {
         return Vec::new();
     }
 
     let message = "the members keep the files of time-series ranges that leave them, so their disks stay \
                    full at first";
     vec![Problem::new(message).cure(format!("keep enough room until then: {SERIES_SPACE_RETURNS}"))]
+}
+
+fn may_fill_half_a_disk(cx: &Context<'_>, node: &Node) -> bool {
+    let series_disk = cx.disks().of_series(node).ok().flatten().filter(|series| series.is_own);
+    let is_half_full =
+        |store: &StoreRow| store.used.zip(store.available).is_none_or(|(used, free)| used >= free);
+
+    series_disk.is_some_and(|series| series.disk().used >= series.disk().room)
+        || node.stores.values().any(|store| is_half_full(&store.status))
 }

@@ -38,7 +38,8 @@ pub(in crate::execute) fn describe(ctx: &Ctx<'_>) -> Vec<String> {
         new_nodes.join(", ")
     ));
 
-    if has_moved_series(ctx) {
+    let has_plan_warned = ledger.plan.findings.iter().any(|finding| finding.check == "ts-space");
+    if has_moved_series(ctx) && !has_plan_warned && !is_series_data_tiny(ctx) {
         lines.push(format!(
             "the other nodes keep the files of time-series ranges that have left them; {SERIES_SPACE_RETURNS}"
         ));
@@ -89,6 +90,14 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
 fn is_noticeable_on_disk(bytes: f64, node: &Node) -> bool {
     let capacity: Option<u64> = node.stores.values().map(|store| store.status.capacity).sum();
     capacity.is_none_or(|capacity| bytes >= capacity as f64 * NOTICEABLE_PART_OF_DISK)
+}
+
+fn is_series_data_tiny(ctx: &Ctx<'_>) -> bool {
+    const TINY_BYTES: u64 = 100 << 20;
+
+    let Some(rows) = listed_moves(ctx.looked) else { return false };
+    let bytes: Option<u64> = rows.iter().filter(|row| row.range.is_series()).map(|row| row.bytes).sum();
+    bytes.is_some_and(|bytes| bytes < TINY_BYTES)
 }
 
 /// Returns `true` if a new node has received a time-series range.
