@@ -55,7 +55,10 @@ pub(crate) async fn hold_clock_until(what: &str, has_happened: impl Fn() -> bool
 pub(crate) async fn expire_once<T>(has_begun: impl Fn() -> bool, call: impl Future<Output = T>) -> T {
     let expire = async {
         hold_clock_until("the other process has acted", has_begun).await;
-        tokio::time::advance(PATIENCE).await;
+        // The process can be faster than the task that supervises it, which has then not set its timer yet.
+        sleep_in_real_time().await;
+        // A timer rounds its deadline up, and the clock may be held afterwards.
+        tokio::time::advance(PATIENCE + TICK).await;
         std::future::pending().await
     };
 
