@@ -10,7 +10,7 @@ for needed in sshd ssh scp xargs python3 dpkg apt-get; do
 done
 mkdir -p "$scratch/debs" "$scratch/root"
 
-# The figures in docs/performance.md were measured with these versions.
+# The figures in docs/reference/performance.md were measured with these versions.
 if [ ! -e "$scratch/venv/done" ]; then
   python3 -m venv "$scratch/venv"
   "$scratch/venv/bin/pip" install --quiet --disable-pip-version-check parallel-ssh==2.16.0.post1 asyncssh==2.24.1 \

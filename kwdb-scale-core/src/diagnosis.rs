@@ -293,7 +293,7 @@ impl Diagnosis {
         if has_series && matches!(self, Self::Unknown | Self::HostSilent | Self::Ended | Self::Restarting) {
             advice.push_str(
                 "; a power cut can damage its time-series files, so run status --rows once it is up, and if it crashes \
-                 again, read logs/TsEngine.log in its store, and \"After a power cut\" in docs/operations.md",
+                 again, read logs/TsEngine.log in its store, and \"After a power cut\" in docs/failures.md",
             );
         }
         advice

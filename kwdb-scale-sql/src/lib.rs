@@ -78,8 +78,8 @@
 //!
 //! # Performance
 //!
-//! See `docs/performance.md` in the repository. The response to `Ranges` grows with the data, by about 140
-//! bytes per range.
+//! See `docs/reference/performance.md` in the repository. The response to `Ranges` grows with the data, by
+//! about 140 bytes per range.
 
 #![deny(clippy::match_bool)]
 

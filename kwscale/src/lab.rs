@@ -137,7 +137,7 @@ fn cluster_file_text(info: &LabInfo) -> String {
     let mut text = format!(
         "# A lab of {kind} for trying things, not a production cluster. Written by `kwscale lab up`.\n\
          # To describe your own cluster, run `kwscale init`, or copy docs/cluster.toml. \
-         docs/cluster-toml.md lists every key.\n\
+         docs/reference/cluster-toml.md lists every key.\n\
          [cluster]\nlabel = {}\nsecure = {secure}\n",
         toml_string("lab")
     );

@@ -59,7 +59,7 @@ impl Crash {
         } else {
             "; it has the last live copy of some ranges, so copy the store, and change nothing in it"
         });
-        cure + " (\"After a power cut\" in docs/operations.md)"
+        cure + " (\"After a power cut\" in docs/failures.md)"
     }
 
     pub(crate) fn warning(&self) -> Warning {

@@ -70,7 +70,7 @@ impl fmt::Display for Rewrite {
         f.write_str(
             "-- Repeat these statements until status --rows exits with 0, and at least 20 times while clients write.\n\
              -- They can bring back rows whose DELETE was lost, and undo a correction that was lost or is made meanwhile.\n\
-             -- \"After a power cut\" in docs/operations.md has a loop to paste, and a shorter way for large tables.",
+             -- \"After a power cut\" in docs/failures.md has a loop to paste, and a shorter way for large tables.",
         )?;
         for table in &self.left_out {
             write!(f, "\n-- Add a statement for {table}, whose name has control characters.")?;

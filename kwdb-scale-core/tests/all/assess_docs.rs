@@ -1,4 +1,4 @@
-//! Tests that `docs/checks.md` matches the catalogue. `KWDB_SCALE_BLESS=1` rewrites its table.
+//! Tests that `docs/reference/checks.md` matches the catalogue. `KWDB_SCALE_BLESS=1` rewrites its table.
 use std::path::Path;
 
 use kwdb_scale_core::assess::{Check, OperationKind, Severity, catalogue};
@@ -82,7 +82,7 @@ fn severity_cell(check: &Check) -> String {
         (_, [Some(Severity::Warn), Some(Severity::Refuse), Some(Severity::Refuse)]) => {
             "refused\\*".to_owned()
         }
-        _ => panic!("{}: say in docs/checks.md how {by_kind:?} is written", check.name),
+        _ => panic!("{}: say in docs/reference/checks.md how {by_kind:?} is written", check.name),
     }
 }
 
@@ -90,29 +90,21 @@ fn catalogue_as_markdown() -> String {
     let mut lines = Vec::new();
     for check in catalogue() {
         if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == check.name) {
-            lines.push(format!(
-                r"
-## {heading}
-
-| check | rule or note | if not | in a repair |
-|---|---|---|---|
-"
-            ));
+            lines.push(format!("\n## {heading}\n\n"));
         }
-        lines.push(format!(
-            "| `{}` | {} | {} | {} |\n",
-            check.name,
-            check.what,
-            severity_cell(check),
-            check.describe_repair()
-        ));
+
+        let severity = severity_cell(check);
+        let dagger = if check.describe_repair().starts_with("refused") { "†" } else { "" };
+        // The index leaves out the exceptions, which follow a semicolon.
+        let rule = check.what.split_once("; ").map_or(check.what, |(rule, _)| rule);
+        lines.push(format!("* `{}` ({severity}{dagger}): {rule}\n", check.name));
     }
     lines.concat()
 }
 
 #[test]
 fn documented_table_of_checks_matches_the_catalogue() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/checks.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/checks.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (head, rest) = text.split_once("<!-- table -->\n").unwrap();
     let (found, tail) = rest.split_once("<!-- /table -->").unwrap();

@@ -2,12 +2,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Returns the Markdown files in the repository's root, in `docs` and in each crate.
+/// Returns the Markdown files in the repository's root, in `docs`, in its reference and in each crate.
 fn pages(root: &Path) -> Vec<PathBuf> {
     let directories =
         fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
     directories
-        .chain([root.to_owned()])
+        .chain([root.to_owned(), root.join("docs/reference")])
         .flat_map(|directory| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()))
         .filter(|path| path.extension().is_some_and(|kind| kind == "md"))
         .collect()
@@ -68,5 +68,21 @@ fn every_file_and_test_that_the_design_names_exists() {
         let (test, file) = link.split_once("`](").unwrap();
         let source = fs::read_to_string(docs.join(file)).unwrap();
         assert!(source.contains(&format!("fn {test}(")), "{file} has no test {test}");
+    }
+}
+
+/// An end-to-end case runs the practice page, and so tests these commands too.
+#[test]
+fn commands_for_operators_are_on_the_practice_page() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+    let practice = fs::read_to_string(docs.join("practice.md")).unwrap();
+
+    for page in ["operations.md", "failures.md"] {
+        let text = fs::read_to_string(docs.join(page)).unwrap();
+        for block in text.split("```sh\n").skip(1) {
+            for command in block.lines().take_while(|line| *line != "```") {
+                assert!(practice.lines().any(|line| line == command), "{page}: {command}");
+            }
+        }
     }
 }

@@ -334,7 +334,7 @@ impl fmt::Display for Alert {
             Self::CountCrashed { node, token } => write!(
                 f,
                 "{node} went down while its rows were counted, so no change begins while it is up; follow \"After a \
-                 power cut\" in docs/operations.md, and then have your service release the token {token}"
+                 power cut\" in docs/failures.md, and then have your service release the token {token}"
             ),
             Self::FenceFailed(host) => write!(
                 f,

@@ -216,7 +216,7 @@ impl HostDraft {
         if let Some(script) = machine.deploy_scripts.known().and_then(|scripts| scripts.first())
             && let Some((directory, _)) = script.rsplit_once('/')
         {
-            let why = "optional, in place of owner: see docs/deploy-sh.md";
+            let why = "optional, in place of owner: see docs/machines.md";
             self.notes.push(suggested_setting("method = \"deploy.sh\"", why));
             let directory = toml::Value::from(directory.replace(char::is_control, " "));
             self.notes.push(format!("install_dir = {directory}"));
@@ -247,7 +247,7 @@ impl HostDraft {
             self.note_container_settings();
         } else if keeper.is_none() && program == "./kwbase" {
             // That is how KWDB's manual starts a node in its image.
-            self.notes.push("The node may run in a container; if so, see docs/containers.md".to_owned());
+            self.notes.push("The node may run in a container; if so, see docs/machines.md".to_owned());
         }
 
         // The default program is not written out.
@@ -271,7 +271,7 @@ impl HostDraft {
     }
 
     fn note_container_settings(&mut self) {
-        self.notes.push("The node runs in a container. Name it, and see docs/containers.md:".to_owned());
+        self.notes.push("The node runs in a container. Name it, and see docs/machines.md:".to_owned());
         self.notes.push(suggested_setting("owner = \"container\"", "what starts and stops the node"));
         self.notes.push("container = \"NAME\"".to_owned());
         self.notes.push("exec_prefix = [\"docker\", \"exec\", \"-i\", \"NAME\"]".to_owned());

@@ -140,7 +140,7 @@ async fn explain_outage(ui: &Ui, cluster: &Cluster, error: Error) -> Failure {
         failure.message =
             "the cluster cannot be read; start the stopped nodes without waiting for each, and try \
                            again in a minute; if a node exits at each start, see \"After a power cut\" in \
-                           docs/operations.md"
+                           docs/failures.md"
                 .to_owned();
     }
     if ui.json() {

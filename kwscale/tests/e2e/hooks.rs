@@ -1,4 +1,4 @@
-//! `[hooks]` in `cluster.toml`, and the recipe in `docs/haproxy.md`.
+//! `[hooks]` in `cluster.toml`, and the recipe in `docs/busy-clusters.md`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::support::{Case, KWSCALE, REFUSED, STOPPED, TestLab, USAGE, run};
 
-const PAGE: &str = include_str!("../../../docs/haproxy.md");
+const PAGE: &str = include_str!("../../../docs/busy-clusters.md");
 
 /// A hook that records its calls and its environment. It fails or blocks if the file `mode` says so.
 const HOOK: &str = r#"#!/bin/sh

@@ -1,4 +1,4 @@
-//! Runs every command of `docs/operations.md` on one lab, and compares its exit code and output with the
+//! Runs every command of `docs/practice.md` on one lab, and compares its exit code and output with the
 //! page.
 //!
 //! The test adds only what a reader would: the answer to a prompt, the consent token that a plan printed, and
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::guide::consent_token;
 use crate::support::{Case, Out, REFUSED, TestLab, with_kwscale};
 
-const PAGE: &str = include_str!("../../../docs/operations.md");
+const PAGE: &str = include_str!("../../../docs/practice.md");
 const EXIT_COMMENT: &str = "# exit ";
 
 /// An element of the page that the test acts on.

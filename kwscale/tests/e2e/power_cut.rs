@@ -10,7 +10,7 @@ use std::thread;
 use crate::rows::{ALL_EQUAL, SHORT_REPLICA, compare_replicas, empty_version_files, read_numbers};
 use crate::support::{Case, Out, REFUSED, TestLab};
 
-const PAGE: &str = include_str!("../../../docs/operations.md");
+const PAGE: &str = include_str!("../../../docs/failures.md");
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 const DEVICES: u64 = 100;

@@ -19,7 +19,7 @@ const AWAITED_FACT: &str = "the authority that issues certificates";
 
 /// Advice that is appended to each cure that needs the CA's key.
 pub(super) const KEY_LOST: &str =
-    "without any copy of the CA's key, see \"If the key is lost\" in docs/certificates.md";
+    "without any copy of the CA's key, see \"If the key is lost\" in docs/machines.md";
 
 /// File name of the CA's certificate in a certificate directory.
 pub(super) const CA: &str = "ca.crt";

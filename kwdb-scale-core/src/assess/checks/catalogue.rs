@@ -1,4 +1,4 @@
-//! The list of all checks. `docs/checks.md` is generated from it, and a test keeps the two equal.
+//! The list of all checks. `docs/reference/checks.md` is generated from it, and a test keeps the two equal.
 
 use super::Cause::{Asked, DataLoss, Failure, Harm, WrongTarget};
 use super::InRepair::{Refuses, Same, Skipped, Warns};
@@ -296,7 +296,7 @@ static CATALOGUE: &[Check] = &[
     Check {
         name: "none-upgrading",
         what: "no live node is being upgraded, and no node that [died during its \
-               upgrade](operations.md#a-machine-dies-during-an-upgrade) bars marks; a repair lifts that bar",
+               upgrade](../failures.md#a-machine-dies-during-an-upgrade) bars marks; a repair lifts that bar",
         source: "the server refuses to decommission then (server.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Refuses(Failure),
@@ -463,7 +463,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "localities",
-        what: "with [zones](#zones): the members of each zone before and after",
+        what: "with [zones](placement.md#zones): the members of each zone before and after",
         source: "diversity ranks above balance (allocator_scorer.go)",
         severities: Severities { scale_out: INFO, scale_in: INFO, replace: INFO, nothing: NO },
         repair: Same,
@@ -778,7 +778,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "install",
-        what: "with `--install`: a member [can be copied](install.md) to each bare host",
+        what: "with `--install`: a member [can be copied](../machines.md#a-bare-machine) to each bare host",
         source: "what KWDB's installers leave on a host",
         severities: Severities { scale_out: REFUSE, scale_in: NO, replace: REFUSE, nothing: NO },
         repair: Refuses(Failure),
@@ -1541,7 +1541,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "disk-projected",
-        what: "the data that moves [fits into the stores](#disk-space) that can take it",
+        what: "the data that moves [fits into the stores](placement.md#disk-space) that can take it",
         source: "maxFractionUsedThreshold (allocator_scorer.go)",
         severities: Severities { scale_out: NO, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Warns,
@@ -1564,7 +1564,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "disk-of-new-host",
-        what: "with [zones](#zones): the stores of a new host have room for its share",
+        what: "with [zones](placement.md#zones): the stores of a new host have room for its share",
         source: "diversity ranks above balance (allocator_scorer.go)",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
         repair: Same,
@@ -1587,7 +1587,7 @@ static CATALOGUE: &[Check] = &[
     Check {
         name: TS_DISK_SLOWS,
         what: "members whose time-series disk is so full that such ranges are [left to \
-               KWDB](time-series.md#speed)",
+               KWDB](placement.md#time-series-ranges)",
         source: "the allocator, not the request, chooses the receiver",
         severities: Severities { scale_out: INFO, scale_in: INFO, replace: INFO, nothing: NO },
         repair: Same,
@@ -1699,7 +1699,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "balancing-off",
-        what: "the settings do not have the values of a [pause](large-changes.md)",
+        what: "the settings do not have the values of a [pause](../busy-clusters.md#pause)",
         source: "its journal may be lost, or on another machine",
         severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: WARN },
         repair: Same,
@@ -1732,7 +1732,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "ts-space",
-        what: "the [disk space](time-series.md#disk-space) of time-series ranges that move to a new node \
+        what: "the [disk space](placement.md#disk-space) of time-series ranges that move to a new node \
                returns only after days; said if data fills half of a disk",
         source: "observed on V3.2.1",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
@@ -1755,7 +1755,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "ts-dropped",
-        what: "no range of a [dropped time-series database](time-series.md#dropped-databases) has to move",
+        what: "no range of a [dropped time-series database](placement.md#dropped-databases) has to move",
         source: "observed on V3.2.1",
         severities: Severities { scale_out: NO, scale_in: WARN, replace: WARN, nothing: NO },
         repair: Same,
@@ -1766,7 +1766,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "ts-pace",
-        what: "before V3.2.0: the [pace](time-series.md#a-new-nodes-share) leaves the new node its share \
+        what: "before V3.2.0: the [pace](placement.md#time-series-ranges) leaves the new node its share \
                of time-series ranges",
         source: "KWDB stops balancing when the numbers of ranges are even",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
@@ -1790,7 +1790,7 @@ static CATALOGUE: &[Check] = &[
     Check {
         name: "replica-moves",
         what: "how many replicas will move, together or in batches",
-        source: "measured on a real V3.2.1 (docs/performance.md)",
+        source: "measured on a real V3.2.1 (docs/reference/performance.md)",
         severities: Severities { scale_out: NO, scale_in: INFO, replace: INFO, nothing: NO },
         repair: Same,
         inputs: &[Cluster],
@@ -1834,7 +1834,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "host-alias",
-        what: "no host's address is [another name](cluster-toml.md#addresses) of a member's; only a \
+        what: "no host's address is [another name](../machines.md#addresses-and-nat) of a member's; only a \
                warning if neither is part of the change",
         source: "hosts and nodes are matched by the advertised address",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: REFUSE },

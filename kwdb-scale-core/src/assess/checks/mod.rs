@@ -176,7 +176,7 @@ impl Check {
         self.inputs.iter().any(|declared| format!("{declared:?}") == input)
     }
 
-    /// Describes what the check does in a repair, for `docs/checks.md`.
+    /// Describes what the check does in a repair, for `docs/reference/checks.md`.
     #[cfg(feature = "mock")]
     #[doc(hidden)]
     pub fn describe_repair(&self) -> &'static str {
@@ -201,7 +201,7 @@ impl Check {
     }
 
     /// Returns the severity of this check's findings for a kind of change, or `None` if the check does not
-    /// apply. In a repair, some checks only warn or are skipped: `docs/checks.md` lists those.
+    /// apply. In a repair, some checks only warn or are skipped: `docs/reference/checks.md` lists those.
     pub fn severity(&self, kind: OperationKind) -> Option<Severity> {
         match kind {
             OperationKind::Out => self.severities.scale_out,

@@ -55,7 +55,7 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     let cure = if cx.is_repair() {
         format!(
             "bring back enough of {} with their existing stores; if you cannot, first save the tables that still \
-             answer, and restore the others from a backup, as \"A quorum is lost for good\" in docs/operations.md describes",
+             answer, and restore the others from a backup, as \"A quorum is lost for good\" in docs/failures.md describes",
             comma_separated(down)
         )
     } else {

@@ -105,7 +105,7 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
     if has_error(PortErrorKind::Unreachable) {
         summary.push_str(
             "; if the members run, this machine may be cut off from them; if a node exits at each start after a \
-             power cut, read logs/TsEngine.log in its store, and \"After a power cut\" in docs/operations.md",
+             power cut, read logs/TsEngine.log in its store, and \"After a power cut\" in docs/failures.md",
         );
     }
     summary
@@ -734,7 +734,7 @@ mod tests {
              most of its members see each other, and not for up to a minute after a death or a split: retry, then check \
              the network between the members, their processes and their disks; if the members run, this machine may be cut off from them; \
              if a node exits at each start after a power cut, read logs/TsEngine.log in its store, and \"After a power cut\" in \
-             docs/operations.md"
+             docs/failures.md"
         );
     }
 

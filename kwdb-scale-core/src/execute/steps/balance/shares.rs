@@ -79,7 +79,7 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
     });
     if let Some((node, _)) = held_by.iter().find(|(_, held)| *held > even * FAR_ABOVE_EVEN) {
         text.push_str(&format!(
-            "; {} holds far more than an even {even:.0} %: see \"Even out bytes by hand\" in docs/time-series.md",
+            "; {} holds far more than an even {even:.0} %: see \"Even out bytes by hand\" in docs/reference/placement.md",
             short_name(ledger, node.id)
         ));
     }
