@@ -8,7 +8,6 @@ use kwdb_scale::ErrorReason;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use serde_json::Value;
 
-/// The exit codes of `kwscale`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Exit {
     /// The command succeeded, or the answer is yes.
@@ -48,7 +47,6 @@ impl From<Exit> for std::process::ExitCode {
 /// The error of a subcommand.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// The exit code.
     pub(crate) exit: Exit,
     /// A message that names the input, the reason and, if known, the remedy.
     pub(crate) message: String,
@@ -67,7 +65,6 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
-    /// Creates an error for an input file that cannot be read.
     pub(crate) fn unreadable(what: &str, path: &Path, error: &io::Error) -> Self {
         let shown = path.display();
         Self::usage(format!(
@@ -75,12 +72,10 @@ impl Failure {
         ))
     }
 
-    /// Creates an error for a file that cannot be written or removed.
     pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Self {
         Self::usage(format!("{} cannot be written: {error}; name another file", path.display()))
     }
 
-    /// Creates an error with the general exit code 1.
     pub(crate) fn other(message: impl Into<String>) -> Self {
         Self::new(Exit::Failed, message)
     }
@@ -94,7 +89,6 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Returns the exit code for a kind of `PortError`.
 pub(crate) fn exit_of(kind: PortErrorKind) -> Exit {
     use PortErrorKind as Kind;
     match kind {

@@ -16,9 +16,7 @@ use toml::{Table, Value};
 
 use crate::failure::Failure;
 
-/// Name of the configuration file in a lab's directory.
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
-/// Directory of journals in a lab's directory.
 pub(crate) const JOURNAL_DIR: &str = "kwscale-journal";
 
 /// Starts a lab and writes its [`CLUSTER_FILE`].
@@ -86,7 +84,6 @@ pub(crate) fn down(lab: Lab) -> Result<(), LabError> {
     Ok(())
 }
 
-/// Returns the path of a lab's `cluster.toml`.
 pub(crate) fn cluster_file(info: &LabInfo) -> PathBuf {
     info.dir.join(CLUSTER_FILE)
 }
@@ -130,7 +127,6 @@ fn write_cluster_file(lab: &Lab) -> Result<(), LabError> {
         .map_err(|source| LabError::Io { what: format!("{} cannot be written", path.display()), source })
 }
 
-/// Returns the content of a lab's `cluster.toml`.
 fn cluster_file_text(info: &LabInfo) -> String {
     let secure = info.certs_dir.is_some();
     let kind = if info.real { "a real kwbase" } else { "simulated nodes" };

@@ -98,7 +98,6 @@ pub(crate) fn prepare_journal_dir(
     Ok(dir)
 }
 
-/// Creates a directory if it is missing, and checks that a file can be created in it.
 fn create_writable_dir(dir: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
     tempfile::tempfile_in(dir).map(drop)
@@ -117,7 +116,6 @@ pub(crate) fn operation_of(given: &Path) -> Option<&str> {
     if given.is_file() { given.file_stem()?.to_str() } else { given.to_str()?.strip_prefix(IN_STORE) }
 }
 
-/// Returns the journal directory that `cluster.toml` configures.
 pub(crate) fn configured_journal_dir(cluster: &Cluster) -> &Path {
     cluster.journal_directory().unwrap_or(Path::new("."))
 }

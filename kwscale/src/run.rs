@@ -9,7 +9,6 @@ use crate::commands;
 use crate::failure::{Exit, Failure};
 use crate::terminal::Ui;
 
-/// Parses the command line, runs the subcommand, and prints the error if it fails.
 pub(crate) fn main() -> ExitCode {
     let cli = cli::parse();
     let ui = Ui::new(cli.global.format, cli.global.verbose);

@@ -9,7 +9,6 @@ use crate::failure::Failure;
 /// Signals within this time count as one. `timeout` signals both the process and its group.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// The kind of a signal.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum StopSignal {
     /// Ctrl-C or SIGTERM.

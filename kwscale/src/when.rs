@@ -18,7 +18,6 @@ pub(crate) fn date_and_time(at: Timestamp) -> String {
     at.to_zoned_datetime(local_zone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
-/// Parses the value of `--until`.
 pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
     parse_until_in(&local_zone(), text, Timestamp::now()).ok_or_else(|| {
         "expected a local time such as 06:00 or '2030-01-31 06:00', or a positive duration such as 4h or 90m".to_owned()

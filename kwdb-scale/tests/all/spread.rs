@@ -106,7 +106,6 @@ enum Rpc {
     IsMissing,
 }
 
-/// A change that runs on a copy of a cluster.
 pub(crate) struct Run {
     pub(crate) world: World,
     operation: Operation,
@@ -167,7 +166,6 @@ impl Run {
         self.seconds()
     }
 
-    /// Continues until the clock has moved.
     async fn continue_briefly(&mut self) {
         let start = self.seconds();
         self.until(|run| run.seconds() > start).await;
@@ -200,7 +198,6 @@ impl Run {
         self.queue.requests.lock().unwrap().first().map(|request| request.at.duration_since(self.began))
     }
 
-    /// Returns the number of replicas that were copied since the start.
     fn moves(&self) -> f64 {
         (self.world.cluster().replicas_added() - self.added_before) as f64
     }
@@ -224,7 +221,6 @@ impl Run {
         self.count_requests(|request| request.range.kind == RangeKind::TimeSeries)
     }
 
-    /// Continues for some simulated seconds, unless the operation ends before.
     pub(crate) async fn continue_for_seconds(&mut self, seconds: u64) {
         let until = self.world.now() + Duration::from_secs(seconds);
         while self.world.now() < until {
@@ -234,7 +230,6 @@ impl Run {
         }
     }
 
-    /// Counts the ranges of a table on n4.
     fn ranges_on_n4(&self, table: &str) -> usize {
         let Rows::Stores(stores) =
             self.world.cluster().rows(&SimHost::numbered(1).address, &Query::Stores).unwrap().rows

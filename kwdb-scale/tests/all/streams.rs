@@ -19,7 +19,6 @@ const CHECKPOINT_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// A report dates a gap this long before the stream has stopped, which amply covers that interval.
 const REPORT_MARGIN_SECONDS: i64 = 60;
 
-/// Returns four members, and the empty hosts n5 and n6.
 fn four_members_and_two_empty_hosts() -> World {
     let world = World::started(4);
     (5..=6).for_each(|host| world.add_host(SimHost::numbered(host)));

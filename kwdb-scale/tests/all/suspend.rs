@@ -47,7 +47,6 @@ async fn start_and_suspend(world: &World, cluster: &Cluster, change: Change) -> 
     past
 }
 
-/// Asserts that no replica moves once the copies in progress have finished.
 #[track_caller]
 fn assert_nothing_moves(world: &World) {
     world.advance(Duration::from_secs(120));

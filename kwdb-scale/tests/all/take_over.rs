@@ -33,7 +33,6 @@ pub(crate) async fn recommission_by_hand(world: &World, node: NodeId) {
     world.advance(Duration::from_secs(2));
 }
 
-/// Returns five members, of which n5 is marked.
 async fn five_members_with_n5_marked() -> (World, Cluster) {
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "rows", 60)).unwrap();

@@ -33,7 +33,6 @@ impl Hooks for FailsOnce {
     }
 }
 
-/// Starts a change whose first `leaving` hook fails.
 async fn start_with_hook_that_fails_once(world: &World, change: Change) -> (Cluster, Operation) {
     let cluster =
         ClusterBuilder::simulated(world).hooks(Arc::new(FailsOnce::default())).build().await.unwrap();

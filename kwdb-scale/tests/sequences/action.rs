@@ -17,7 +17,6 @@ pub(crate) struct Sequence {
 }
 
 impl Sequence {
-    /// Returns the source of a function for `regressions.rs`.
     pub(crate) fn to_source(&self, name: &str) -> String {
         let mut body = format!("        setup: {:?},\n        actions: [\n", self.setup);
         for action in &self.actions {
@@ -101,7 +100,6 @@ impl Host {
 pub(crate) enum Action {
     /// This operator lists the unfinished operations, and makes the calls that follow.
     Turn(Operator),
-    /// Lets this many seconds pass.
     Wait(u64),
     Inject(Fault),
     /// Cuts a link for this many seconds, at a moment that counts from now. It is skipped if it is not
@@ -194,7 +192,6 @@ impl Course {
 /// The point of a run at which the test interrupts it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Moment {
-    /// As soon as the call that starts the run has returned.
     AtOnce,
     AfterSeconds(u64),
     /// This many seconds after a node has joined. A repair may be waiting for its mark then.
@@ -263,7 +260,6 @@ impl Goal {
     }
 }
 
-/// An option of a change.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Flag {
     Gone,
@@ -325,7 +321,6 @@ pub(crate) enum Call {
     MoveRequests,
 }
 
-/// The way in which a call fails.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Flaw {
     pub(crate) has_effect: bool,

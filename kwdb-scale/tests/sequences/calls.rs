@@ -29,7 +29,6 @@ impl Probe {
             Some(FailingCalls { call, flaw, length, changes_before: record.changes, until: None });
     }
 
-    /// Makes a call, or lets it fail.
     pub(crate) async fn call<T>(
         &self,
         call: Call,

@@ -37,7 +37,6 @@ impl Excuses {
         self.hooks.insert((node, hook));
     }
 
-    /// Grants the excuse that a warning gives.
     pub(crate) fn note_warning(&mut self, warning: &Warning) {
         match warning.kind {
             WarningKind::MarkKept => self.grant_for_mark(warning.node.unwrap()),

@@ -97,7 +97,6 @@ impl Scene {
         self.world.cluster().cut(Link::Host(address));
     }
 
-    /// Returns `true` if each of the machines is lost.
     pub(crate) fn are_lost(&self, machines: &[NodeRef]) -> bool {
         machines.iter().all(|machine| match machine {
             NodeRef::Id(id) => self.lost.contains(id),
@@ -125,7 +124,6 @@ impl Scene {
         assert!(self.world.restart(host.name.as_str()));
     }
 
-    /// Returns `true` if a new machine may take the address of a dead node.
     pub(crate) fn can_reinstall(&self, dead: &Node) -> bool {
         self.lost.contains(&dead.id) && !self.has_successor(dead)
     }

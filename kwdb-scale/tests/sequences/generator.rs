@@ -371,7 +371,6 @@ impl Generator {
         }
     }
 
-    /// Returns a fault that is possible now.
     fn choose_fault(&mut self, scene: &Scene) -> Option<Fault> {
         match self.random.below(10) {
             0 | 1 => self.choose_victim(scene, Fault::Dies),

@@ -63,7 +63,6 @@ impl Probe {
         self.cut_if_due();
     }
 
-    /// Counts an act that is about to be sent.
     pub(crate) fn count_act_for_cut(&self) {
         if let Some(planned) = &mut self.record().network.planned {
             match &mut planned.acts_before {

@@ -207,7 +207,6 @@ impl Scene {
         Ok(end)
     }
 
-    /// Checks what the ending of a run says, and what a status would read from its journal.
     async fn check_outlooks(&self, cluster: &Cluster, operation: &Operation, end: Option<&End>) {
         let id = operation.id();
         if end.is_some()
@@ -264,7 +263,6 @@ impl Scene {
         }
     }
 
-    /// Waits for the end of a run, and interrupts it when that is due.
     async fn follow(
         &mut self,
         cluster: &Cluster,

@@ -67,10 +67,8 @@ pub(crate) struct Record {
     broken: Option<String>,
     /// Number of acts, hooks and requests so far.
     pub(crate) changes: usize,
-    /// The addresses in the load balancer.
     pub(crate) balancer: BTreeSet<Address>,
     pub(crate) failing_hook: Option<Hook>,
-    /// The hosts on which no node starts.
     pub(crate) failing_starts: BTreeSet<HostName>,
     pub(crate) failing_calls: Option<FailingCalls>,
     /// The operation that has last marked each node, unless a recommission has followed.
@@ -106,7 +104,6 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns the operation that has written the last record, with its id.
     pub(crate) fn last_writer(&self) -> Option<(OperationId, Tracked)> {
         Some((self.running.clone()?, self.last_operation()?.clone()))
     }
@@ -172,7 +169,6 @@ impl Probe {
         self.nodes.read(&self.world)
     }
 
-    /// Fails if an invariant has been broken.
     pub(crate) fn verdict(&self) -> Checked {
         self.check_ranges();
         self.record().broken.clone().map_or(Ok(()), Err)
@@ -193,7 +189,6 @@ impl Probe {
         self.record().transcript.push(line);
     }
 
-    /// Transcribes the events of a run that has just begun.
     pub(crate) async fn transcribe_events(self: Arc<Self>, mut events: Events) {
         while let Some(event) = events.next().await {
             if let Some(warning) = event.warning() {

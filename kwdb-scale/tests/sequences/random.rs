@@ -23,12 +23,10 @@ impl Random {
         items[self.below(N)]
     }
 
-    /// Returns one of the items, or `None` if there are none.
     pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
         (!items.is_empty()).then(|| items[self.below(items.len())])
     }
 
-    /// Removes one of the items, and returns it.
     pub(crate) fn take<T>(&mut self, items: &mut Vec<T>) -> T {
         items.remove(self.below(items.len()))
     }

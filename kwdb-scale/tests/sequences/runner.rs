@@ -32,7 +32,6 @@ pub(crate) use listed;
 
 pub(crate) struct Report {
     pub(crate) name: String,
-    /// The actions that were performed.
     pub(crate) sequence: Sequence,
     pub(crate) log: Vec<String>,
     pub(crate) transcript: Vec<String>,

@@ -19,7 +19,6 @@ use crate::ports::{LapsingLock, watch_ports, watched_journals};
 use crate::probe::{Hold, Probe};
 use crate::store::WatchedStore;
 
-/// The number of zones with [`Feature::Zones`].
 pub(crate) const ZONES: u16 = 3;
 
 pub(crate) struct Scene {
@@ -31,7 +30,6 @@ pub(crate) struct Scene {
     handles: [Cluster; 2],
     /// The operators' handles on the store, if they share one.
     pub(crate) stores: [MemStore; 2],
-    /// The operator whose turn it is.
     operator: Operator,
     /// The unfinished operations of that operator when the turn began.
     pub(crate) listed: Vec<Unfinished>,
@@ -140,7 +138,6 @@ impl Scene {
         self.repeat_after_a_cut(async || cluster.unfinished().await).await.unwrap()
     }
 
-    /// Returns the nodes that meet a condition.
     pub(crate) fn nodes(&self, condition: impl Fn(&Node) -> bool) -> Vec<Node> {
         self.probe.nodes().into_iter().filter(condition).collect()
     }
@@ -158,7 +155,6 @@ impl Scene {
         !self.nodes(|other| other.host.name == node.host.name && other.id > node.id).is_empty()
     }
 
-    /// Returns the id of the next node that joins.
     pub(crate) fn next_node(&self) -> NodeId {
         let newest = self.probe.nodes().last().unwrap().id;
         NodeId(newest.0 + 1)
@@ -169,7 +165,6 @@ impl Scene {
         Host(self.world.hosts().len() as u16 + 1)
     }
 
-    /// Creates the machines up to `last`.
     pub(crate) fn create_hosts(&self, last: Host) {
         for number in self.next_host().0..=last.0 {
             self.world.add_host(numbered_host(&self.setup, number));

@@ -57,7 +57,6 @@ impl Scene {
     }
 }
 
-/// A store whose journals report to the probe.
 #[derive(Debug)]
 pub(crate) struct WatchedStore {
     pub(crate) probe: Arc<Probe>,

@@ -4,7 +4,6 @@ use clap::{Command, CommandFactory as _};
 
 use super::Cli;
 
-/// The everyday commands, which are listed first.
 const EVERYDAY_COMMANDS: [&str; 8] =
     ["status", "check", "plan", "apply", "watch", "pause", "resume", "history"];
 

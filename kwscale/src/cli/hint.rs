@@ -19,7 +19,6 @@ const IRRELEVANT_OPTIONS: [&str; 7] =
 /// Words that users may type before a node or host name, as in `remove node 5`.
 const BEFORE_NAMES: [&str; 6] = ["--node", "--nodes", "node", "nodes", "host", "hosts"];
 
-/// Adds tips about the probably intended command to a parse error.
 pub(super) fn explain(error: clap::Error) -> clap::Error {
     let words: Vec<String> =
         std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
@@ -61,7 +60,6 @@ fn fit_tip(tip: String) -> String {
     wrap(&format!("{LABEL}{tip}"), size.columns).replacen(LABEL, "", 1)
 }
 
-/// Returns `true` if the arguments include `plan` or `check`.
 fn has_plan_or_check(words: &[String]) -> bool {
     words.iter().any(|word| word == "plan" || word == "check")
 }
@@ -84,7 +82,6 @@ fn extract_options(names: &[&str], words: &[String]) -> (Vec<String>, Option<Str
     (others, found.map(str::to_owned))
 }
 
-/// Returns the last value of any of the options `names`.
 fn option_value(names: &[&str], words: &[String]) -> Option<String> {
     extract_options(names, words).1
 }
@@ -315,7 +312,6 @@ fn tips_for_missing_argument(missing: &str, words: &[String]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Returns the error message, with tips, for an invalid command line.
     fn error_with_tips(line: &str) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let error =

@@ -22,7 +22,6 @@ use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
 use crate::when::clock;
 
-/// Runs `kwscale apply`: checks that the plan may start, asks for confirmation, and carries it out.
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
     // This is set in the background process of `--detach`.
     if args.run.own_session {

@@ -92,7 +92,6 @@ pub(crate) async fn detach(
     }
 }
 
-/// Builds the command line of the background process: `words`, with this process's global options.
 fn background_command(
     ui: &Ui,
     global: &Global,
@@ -114,7 +113,6 @@ fn background_command(
     Ok(command)
 }
 
-/// Returns a command for `program` that keeps running after a logout.
 fn command_surviving_logout(program: PathBuf) -> Result<Command, Failure> {
     // The script defines `at_logout`, which prints what this machine does to a user's processes at a logout.
     let asked = Command::new("sh")

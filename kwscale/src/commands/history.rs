@@ -31,7 +31,6 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     }
 }
 
-/// Filters out the operations of other clusters that share the journal directory.
 async fn without_other_clusters(ui: &Ui, cluster: &Cluster, history: History) -> History {
     let ids: BTreeSet<&ClusterId> = history.operations().map(|past| &past.ledger().plan.cluster_id).collect();
     if ids.len() < 2 {

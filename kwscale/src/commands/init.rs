@@ -15,7 +15,6 @@ use crate::failure::{Exit, Failure};
 use crate::screen::new_configuration::{report_draft, warn_of_gaps};
 use crate::terminal::Ui;
 
-/// Runs `kwscale init`: reads the cluster through its seed, and writes a new `cluster.toml` for it.
 pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Exit, Failure> {
     let file = global.cluster.as_path();
     // Fail early, before contacting the cluster.
@@ -34,7 +33,6 @@ pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Ex
     Ok(Exit::Done)
 }
 
-/// Converts an error, and suggests `--certs` if TLS failed without it.
 fn with_certs_hint(error: Error, args: &InitArgs) -> Failure {
     let is_tls = matches!(&error, Error::Unreadable(e) if e.kind() == PortErrorKind::Tls);
     let mut failure = Failure::from(error);
@@ -103,7 +101,6 @@ _kwscale_with_files() {
 complete -F _kwscale_with_files -o bashdefault -o default kwscale
 "#;
 
-/// Prints the completion script for a shell. For bash, it also completes file names after `apply` and `show`.
 pub(crate) fn completions(ui: &Ui, args: &CompletionsArgs) -> Result<Exit, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "kwscale", &mut script);

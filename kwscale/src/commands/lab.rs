@@ -39,7 +39,6 @@ impl From<LabError> for Failure {
 /// Maximum of `--speed`. The simulator cannot keep up with more.
 const MAX_SPEED: f64 = 10_000.0;
 
-/// Runs a blocking lab function on a separate thread.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, LabError> + Send + 'static,
 ) -> Result<T, Failure> {
@@ -110,7 +109,6 @@ async fn await_measured_disks(file: &Path) -> Result<(), kwdb_scale::Error> {
     }
 }
 
-/// Rejects arguments of `lab up` that are invalid or contradict each other.
 fn check_up_args(args: &UpArgs) -> Result<(), Failure> {
     if !(args.speed > 0.0 && args.speed <= MAX_SPEED) {
         return Err(Failure::usage(format!(

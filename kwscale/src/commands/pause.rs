@@ -17,7 +17,7 @@ use crate::terminal::Ui;
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// Runs `kwscale pause`, and prints how the operation has ended. A successful pause exits with 0.
+/// A successful pause exits with 0.
 pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
     let journal = args.journal.as_deref().and_then(directory_of);
     let cluster = open_with(global, journal).await?;

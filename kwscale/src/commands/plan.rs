@@ -38,7 +38,6 @@ struct Report<'a> {
     forecast: Option<&'a Forecast>,
 }
 
-/// Runs `kwscale check`: prints the findings for a change, and the command that plans it.
 pub(crate) async fn check(
     ui: &Ui,
     global: &Global,
@@ -84,7 +83,6 @@ pub(crate) async fn plan(
     planned
 }
 
-/// Plans the change, saves the plan if `-o` is given, and prints it. After a refusal, prints the findings.
 async fn make_plan(
     ui: &Ui,
     global: &Global,
@@ -158,7 +156,6 @@ async fn say_how_to_apply(
     ui.say(format_args!("  {}", command(global, apply)));
 }
 
-/// Describes each unfinished operation that is ended before dead nodes are removed.
 pub(crate) fn describe_displaced_operations(review: &Review) -> impl Iterator<Item = String> {
     review.gives_way.iter().map(|past| {
         format!(
@@ -168,7 +165,6 @@ pub(crate) fn describe_displaced_operations(review: &Review) -> impl Iterator<It
     })
 }
 
-/// Returns the change that a plan was made for.
 pub(crate) fn change_of(plan: &Plan) -> Change {
     Change::from(plan.request.operation.clone()).options(plan.request.options)
 }
@@ -196,7 +192,6 @@ async fn why_cannot_start(
     Some(overview.survey.describe_unrestored_settings(&id, &settings))
 }
 
-/// Returns the commands to suggest after `apply` has refused the plan in `file`.
 pub(crate) async fn commands_after_refusal(
     global: &Global,
     cluster: &Cluster,
@@ -347,7 +342,6 @@ fn install_model_parsed_as_host(review: &Review) -> Option<&HostName> {
     named_hosts.iter().find(|host| after_install == host.as_str() && !new_hosts.contains(host))
 }
 
-/// Returns a function that prints the reasons for a wait whenever they change.
 pub(super) fn report_waiting(ui: &Ui) -> impl FnMut(&[Finding]) + Send {
     let mut said = String::new();
     move |refusals| {
@@ -406,7 +400,6 @@ fn suggest_host_tables(ui: &Ui, review: &Review) {
     }
 }
 
-/// Prints the findings of the checks.
 fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> {
     let Review { request, observation, assessment, .. } = review;
     let change = &assessment.change;

@@ -10,7 +10,6 @@ use crate::screen::recommissioned::print_result;
 use crate::screen::suggested_commands::{command_in, plan};
 use crate::terminal::Ui;
 
-/// Runs `kwscale recommission`: clears the marks of the named nodes.
 pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
     // A full or missing disk must not prevent a recommission. It is safe without the lock, because a running

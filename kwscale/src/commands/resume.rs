@@ -21,8 +21,6 @@ use crate::screen::suggested_commands::command;
 use crate::screen::unfinished::{self, Survey};
 use crate::terminal::Ui;
 
-/// Runs `kwscale resume`: finds the operation, checks that none is running, asks for confirmation, and then
-/// continues or undoes it.
 pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Result<Exit, Failure> {
     // This is set in the background process of `--detach`.
     if args.run.own_session {
@@ -160,7 +158,6 @@ fn warn_of_obstacles(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArg
     }
 }
 
-/// Says what resuming or undoing the operation will do, and asks for confirmation.
 fn confirm_resume(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) -> Result<bool, Failure> {
     let ledger = past.ledger();
     let plan = &ledger.plan;
@@ -186,7 +183,6 @@ fn confirm_resume(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) 
     ui.confirm(question)
 }
 
-/// Repeats this `resume` command in a background process.
 async fn resume_detached(
     ui: &Ui,
     global: &Global,

@@ -10,7 +10,6 @@ use crate::terminal::Ui;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Compares the row counts of the time-series replicas, and prints the progress meanwhile.
 pub(super) async fn compare(ui: &Ui, cluster: &Cluster) -> Result<RowStatus, Failure> {
     let mut said_at = Instant::now();
     let on_progress = |counted: usize, all: usize| {

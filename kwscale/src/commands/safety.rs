@@ -11,7 +11,6 @@ use crate::open::open;
 use crate::screen::{self, Names};
 use crate::terminal::Ui;
 
-/// The output of `--format json`.
 #[derive(Debug, Serialize)]
 struct JsonAnswer<'a> {
     schema: &'static str,

@@ -188,7 +188,6 @@ fn status_json(
     object
 }
 
-/// Lists the unfinished operations in the journal directory, for when the shared store is down.
 async fn warn_of_local_operations(ui: &Ui, global: &Global, cluster: &Cluster) {
     let journal_dir = Some(configured_journal_dir(cluster));
     if cluster.store().is_some()
@@ -199,7 +198,6 @@ async fn warn_of_local_operations(ui: &Ui, global: &Global, cluster: &Cluster) {
     }
 }
 
-/// Prints how the last operation ended, and how to continue it.
 fn print_last(ui: &Ui, overview: &Overview<'_>) {
     ui.show(format_args!("{}\n\n", overview.last_text()));
 }

@@ -25,7 +25,6 @@ pub(super) async fn tidy_after_success(
     }
 }
 
-/// Removes the certificate files that older operations left on hosts, and reports the result for each.
 async fn tidy_and_report(
     ui: &Ui,
     global: &Global,

@@ -13,7 +13,6 @@ use crate::screen::outcome::{self, exit_of};
 use crate::screen::progress;
 use crate::terminal::Ui;
 
-/// Shows the events of an operation until it ends.
 pub(crate) async fn show(ui: &Ui, mut events: Events, form: Option<EventsArg>) {
     match form {
         None => progress::follow(*ui, events).await,

@@ -11,7 +11,6 @@ use crate::failure::{Exit, Failure};
 use crate::open::directory_of;
 use crate::terminal::Ui;
 
-/// Says that the operation runs in the background, where its log is, and how to watch it.
 pub(crate) fn report_started(
     ui: &Ui,
     global: &Global,

@@ -51,7 +51,6 @@ fn disk_line(disk: &DiskUse, name_width: usize) -> String {
     )
 }
 
-/// Returns the name of the disk's host, or else of its node, truncated to fit.
 fn short_name(disk: &DiskUse) -> String {
     let name = disk.host.as_ref().map(ToString::to_string).or(disk.node.map(|node| node.to_string()));
     cut(&safe(&name.unwrap_or_default()), LONGEST_NAME).replace('…', "~")

@@ -108,7 +108,6 @@ impl HostResult {
         }
     }
 
-    /// Returns the JSON line for one round on one host.
     pub(crate) fn json(&self, round: u32) -> serde_json::Value {
         let mut object = json!({
             "schema": "kwscale.exec/v1",
@@ -180,7 +179,6 @@ mod tests {
         HostResult { host: "h".into(), result, took: Duration::from_millis(1500) }
     }
 
-    /// Returns the outcome of a command that has printed `out`.
     fn printed_and_ended(end: CommandEnd) -> HostResult {
         let stdout = "out\n".to_owned();
         let stderr = String::new();

@@ -11,7 +11,6 @@ const INFO_EVIDENCE: usize = 2;
 /// The last line of truncated evidence. It has no count, which could be mistaken for a number of ranges.
 pub(crate) const MORE_EVIDENCE: &str = "and more: --verbose shows it";
 
-/// The result of checking a change, ready to be rendered.
 pub(crate) struct Checked<'a> {
     /// The change, in a few words.
     pub(crate) title: &'a str,
@@ -136,7 +135,6 @@ pub(super) fn add_what_fits(
     0
 }
 
-/// Renders the answer of `ok-to-stop` or `safe-to-wipe`, with its evidence.
 pub(crate) fn answer(answer: &Answer, names: &Names) -> String {
     names.add_host_names(&answer.to_string())
 }

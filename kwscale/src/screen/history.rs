@@ -73,7 +73,6 @@ pub(crate) fn describe_result(past: &Past) -> String {
     text
 }
 
-/// Describes the progress of a running operation, its user and its start time.
 pub(crate) fn describe_running(snapshot: &Snapshot) -> String {
     let by = snapshot.by.as_deref().unwrap_or("somebody");
     format!("{snapshot}; {by} since {}", clock(snapshot.since))
@@ -88,7 +87,6 @@ fn describe_users(past: &Past) -> Option<String> {
     }
 }
 
-/// Returns the user who last resumed an operation, or else the one who began it.
 fn last_user(past: &Past) -> Option<&str> {
     past.resumed().last().and_then(|resumed| resumed.by.as_deref()).or(past.by())
 }

@@ -19,7 +19,6 @@ impl Section {
     }
 }
 
-/// Formats what the inspection of a host has found, below the host's name.
 pub(crate) fn host_section(name: &HostName, facts: &Fact<HostFacts>) -> String {
     let mut out = Section(format!("{name}\n"));
     match facts {
@@ -95,7 +94,6 @@ fn add_machine_facts(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     out.add_line("unknown", machine.unknowns().join("\n"));
 }
 
-/// Adds the stores, the free space and the directories that cannot be written.
 fn add_storage(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     for store in &facts.stores {
         out.add_line("store", describe_store(store));
@@ -206,8 +204,6 @@ fn describe_limit(fact: &Fact<Limit>) -> String {
     }
 }
 
-/// Lists the files of a certificate directory, with each certificate's subject, expiry, fingerprint and
-/// names. Damaged files are named at the end.
 fn describe_certificates(dir: &CertificateDirectory) -> String {
     let mut text = dir.path.clone();
     for file in &dir.files {

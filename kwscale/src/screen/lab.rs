@@ -29,7 +29,6 @@ pub(crate) fn print_started(ui: &Ui, info: &LabInfo, file: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Prints commands to try on a new lab, whose configuration is in `file`.
 pub(crate) fn suggest_first_commands(ui: &Ui, args: &UpArgs, file: &Path, nodes: usize) {
     let dir = quoted(&args.dir);
     let next = nodes + 1;

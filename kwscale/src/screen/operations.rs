@@ -15,7 +15,6 @@ use crate::failure::{Exit, Failure};
 use crate::open::JournalPlace;
 use crate::terminal::Ui;
 
-/// An operation in JSON.
 #[derive(Debug, Serialize)]
 pub(crate) struct Entry {
     #[serde(flatten)]
@@ -53,8 +52,6 @@ impl<'a> Overview<'a> {
         Self::from_history(global, given, cluster, cluster.journalled().await?).await
     }
 
-    /// Combines journals that were read successfully with the progress of the running operation. `given` is
-    /// the argument of `--journal`.
     async fn from_history(
         global: &'a Global,
         given: Option<&Path>,
@@ -104,7 +101,6 @@ impl<'a> Overview<'a> {
         self.survey.actions(past, self.journal_argument(past).as_deref())
     }
 
-    /// Returns the JSON form of an operation.
     pub(crate) fn entry(&self, past: &Past) -> Entry {
         Entry {
             past: past.clone(),

@@ -10,7 +10,6 @@ use kwdb_scale_core::host_facts::{HostFacts, Owner, StoreContent, UNIT};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::topology::{Address, NodeClass};
 
-/// A configured host, and its answer.
 pub(crate) struct AskedHost {
     pub(crate) name: HostName,
     pub(crate) address: Address,

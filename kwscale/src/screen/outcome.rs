@@ -41,7 +41,6 @@ struct Outcome<'a> {
     next: Vec<String>,
 }
 
-/// Prints the result of an operation in the selected format.
 pub(crate) fn show(
     ui: &Ui,
     operation: &Operation,
@@ -77,7 +76,6 @@ pub(crate) fn show(
     })
 }
 
-/// Prints the result of an operation as text.
 pub(crate) fn print_text(ui: &Ui, ledger: &Ledger, end: &End, actions: &NextSteps, snapshot: &Snapshot) {
     let verbose = ui.verbose;
     let ending = Ending { end, ledger, actions, goal: &snapshot.goal, took: snapshot.duration(), verbose };
@@ -113,7 +111,6 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Returns the exit code for the result of an operation.
 pub(crate) fn exit_of(end: &End) -> Exit {
     match end {
         End::Done(_) | End::Undone(_) => Exit::Done,
@@ -124,13 +121,11 @@ pub(crate) fn exit_of(end: &End) -> Exit {
     }
 }
 
-/// Renders the result of an operation as text.
 struct Ending<'a> {
     end: &'a End,
     ledger: &'a Ledger,
     actions: &'a NextSteps,
     goal: &'a str,
-    /// The duration, if known.
     took: Option<SignedDuration>,
     /// If `true`, the text includes the whole proof of success.
     verbose: bool,
@@ -158,7 +153,6 @@ impl Ending<'_> {
         text
     }
 
-    /// Says how the operation ended, and how long it took.
     fn headline(&self) -> String {
         let plan = &self.ledger.plan;
         let took =

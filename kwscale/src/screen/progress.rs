@@ -32,7 +32,6 @@ pub(crate) fn describe_means(plan: &CorePlan, means: &Means) -> String {
     }
 }
 
-/// Shows events until the stream ends.
 pub(crate) async fn follow(ui: Ui, mut events: Events) {
     if ui.terminal {
         follow_on_terminal(ui, events).await;
@@ -86,7 +85,6 @@ struct TerminalDisplay {
     activity: Option<String>,
     /// The last wait that was too long for the status line and was printed above it, without its digits.
     last_overflow: String,
-    /// Number of steps in the plan.
     steps: usize,
     /// The text of the last `Progress::WaitReason`, which the bar already conveys.
     wait_reason: String,
@@ -199,11 +197,9 @@ impl TerminalDisplay {
     }
 }
 
-/// The content of a progress bar.
 struct Gauge {
     moved: u64,
     total: u64,
-    /// The text beside the bar.
     caption: String,
 }
 

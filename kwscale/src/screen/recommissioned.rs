@@ -7,7 +7,6 @@ use super::status::ids;
 use crate::failure::Failure;
 use crate::terminal::Ui;
 
-/// The output of `--format json`.
 #[derive(Serialize)]
 struct JsonResult<'a> {
     schema: &'static str,

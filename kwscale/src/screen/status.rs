@@ -15,7 +15,6 @@ use crate::cli::Global;
 use crate::terminal::text::{safe, width, wrap};
 use crate::terminal::{stdout_size, table};
 
-/// The columns of the table of nodes.
 const COLUMNS: [&str; 13] = [
     "id",
     "host",
@@ -34,7 +33,6 @@ const COLUMNS: [&str; 13] = [
 /// Columns that move below the table if the terminal is too narrow, in the order in which they move.
 const MOVABLE_COLUMNS: [&str; 5] = ["build", "locality", "draining", "available", "free"];
 
-/// Renders a status as text.
 pub(crate) struct Report<'a>(pub(crate) &'a Status);
 
 impl Report<'_> {
@@ -377,7 +375,6 @@ fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "?".to_owned(), |value| value.to_string())
 }
 
-/// Formats node ids as a comma-separated list.
 pub(crate) fn ids(nodes: &[NodeId]) -> String {
     nodes.iter().map(|n| n.0.to_string()).collect::<Vec<_>>().join(", ")
 }

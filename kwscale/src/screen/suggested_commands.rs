@@ -36,7 +36,6 @@ pub(crate) fn command_in(global: &Global, journal: Option<&Path>, words: impl Di
     command(global, words) + &option
 }
 
-/// Returns the subcommand and arguments that recommission `nodes`.
 pub(crate) fn recommission<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().fold("recommission".to_owned(), |words, node| format!("{words} {}", node.0))
 }

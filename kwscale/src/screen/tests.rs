@@ -44,7 +44,6 @@ pub(crate) fn a_plan(name: &str) -> Plan {
 /// Makes `replayed_journal` replay a whole journal.
 pub(crate) const ALL_RECORDS: usize = usize::MAX;
 
-/// Replays up to `records` records of a sample journal.
 pub(crate) fn replayed_journal(name: &str, records: usize) -> Ledger {
     let all = decode(&sample(name)).unwrap();
     Ledger::replay(all.iter().take(records).map(|r| &r.record)).unwrap()

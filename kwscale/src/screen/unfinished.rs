@@ -13,7 +13,6 @@ use crate::failure::Failure;
 use crate::open::JournalPlace;
 use crate::terminal::Ui;
 
-/// Returns the error for an unreadable journal.
 pub(crate) fn damaged_journal_failure(journal: &Damaged) -> Failure {
     Failure::usage(format!(
         "{}; if you move it elsewhere it blocks nothing, but its operation can no longer be resumed or undone",
@@ -53,7 +52,6 @@ pub(crate) struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    /// Creates a survey from the journals, without reading the cluster.
     pub(crate) fn new(global: &'a Global, journals: JournalPlace, history: History) -> Self {
         Self { global, journals, history, observation: None }
     }
@@ -153,7 +151,6 @@ impl<'a> Survey<'a> {
         NextSteps::new(self.global, journal, &operation.ledger().plan, &self.outlook(operation))
     }
 
-    /// Returns why an operation cannot be resumed, if it cannot.
     pub(crate) fn why_cannot_resume(&self, operation: &Past) -> Option<String> {
         let why = self.outlook(operation).obstacles.into_iter().find_map(|obstacle| match obstacle {
             Obstacle::Superseded => Some("a newer operation has superseded it".to_owned()),
@@ -222,20 +219,16 @@ impl<'a> Survey<'a> {
         texts
     }
 
-    /// Warns about damaged journals and unfinished operations.
     pub(crate) fn warn(&self, ui: &Ui) {
         self.warn_except(ui, None);
     }
 
-    /// Warns about each journal that cannot be read.
     pub(crate) fn warn_of_damage(&self, ui: &Ui) {
         for journal in self.history.damaged() {
             ui.say(format_args!("warning: {}", damaged_journal_failure(journal)));
         }
     }
 
-    /// Warns about damaged journals and unfinished operations, except `reported`, which the caller has
-    /// already reported.
     pub(crate) fn warn_except(&self, ui: &Ui, reported: Option<&Past>) {
         self.warn_of_damage(ui);
 

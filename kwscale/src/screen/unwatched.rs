@@ -15,7 +15,6 @@ use super::unfinished::Survey;
 use crate::cli::Global;
 use crate::terminal::Ui;
 
-/// The way to finish a decommission.
 #[derive(Clone, Copy)]
 pub(crate) enum WayToFinish {
     Resume,

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use kwdb_scale_core::kwbase::quote::quote;
 
-/// The size of a terminal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
     pub(crate) columns: usize,
@@ -207,7 +206,6 @@ pub(crate) fn render_to_fit(size: Option<Size>, taken: usize, write: impl Fn(usi
     write(0)
 }
 
-/// Quotes a path for a shell.
 pub(crate) fn quoted(path: &Path) -> String {
     let path = path.display().to_string();
     // A path that starts with a dash would be parsed as an option.

@@ -42,7 +42,6 @@ exec '{kwbase}' "$@"
         Self { lab, temp, case }
     }
 
-    /// Adds a host to `cluster.toml`, and returns its own certificate directory.
     fn add_host_with_certs_dir(&self) -> PathBuf {
         let name = self.lab.lab_command("add", &[]).stdout.trim().to_owned();
         let dir = self.lab.inside(&format!("{name}-certs"));
@@ -89,7 +88,6 @@ names = ["db.example.com"]
         self.start(args).end(self.case)
     }
 
-    /// Writes a plan that adds `host` with `--certificates METHOD`, and returns its path.
     fn plan_scale_out(&self, method: &str, host: &str) -> String {
         let plan = self.lab.path("plan.json");
         let write_plan = ["plan", "-o", &plan, "--wait-healthy", "90s"];
@@ -397,7 +395,6 @@ fn shared_certificate_directory_is_refused(scene: &Scene<'_>) {
         .says(&["share a certificate directory", "certs_dir"]);
 }
 
-/// Returns the process ids of the lab's three nodes.
 fn node_pids(lab: &TestLab<'_>) -> Vec<i32> {
     let hosts = lab.kwscale(&["hosts", "n1", "--format", "json"]).exit(0).json();
     let processes =

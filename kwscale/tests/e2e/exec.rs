@@ -24,7 +24,6 @@ struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
-    /// Starts an sshd that listens on 127.0.0.1.
     fn start(case: &'a Case, sshd: &Path) -> Self {
         Self::start_with(case, sshd, &[], "")
     }
@@ -492,7 +491,6 @@ listen_addr = "127.0.0.1:{node_port}"
     )
 }
 
-/// Returns each host's exit code from the output of `exec --json`.
 fn exit_codes(out: &Out) -> std::collections::BTreeMap<String, i64> {
     json_lines(out)
         .iter()

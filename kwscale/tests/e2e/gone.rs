@@ -16,7 +16,6 @@ fn settled_lab_of_four_nodes<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     lab
 }
 
-/// Kills a node, and waits until the cluster considers it dead.
 #[track_caller]
 fn kill_node_and_await_its_death(case: &Case, lab: &TestLab<'_>, node: u64) {
     lab.lab_command("kill", &[&format!("n{node}")]);

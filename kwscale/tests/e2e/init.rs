@@ -8,7 +8,6 @@ use crate::support::{Case, REFUSED, TestLab, USAGE};
 
 const SPEED: u32 = 40;
 
-/// The file that `init` writes works without editing.
 pub(crate) fn writes_a_working_configuration(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
     let file = lab.path("found.toml");

@@ -77,17 +77,14 @@ struct Entry {
     run: fn(&Case),
 }
 
-/// Declares a case that runs on simulated nodes and on a real KWDB.
 const fn both(name: &'static str, run: fn(&Case)) -> Entry {
     Entry { name, not_real: None, run }
 }
 
-/// Declares a case that is left out on a real KWDB, for the reason `why`.
 const fn sim_only(name: &'static str, run: fn(&Case), why: &'static str) -> Entry {
     Entry { name, not_real: Some(why), run }
 }
 
-/// Declares a case of [`REAL_ONLY`].
 const fn real_only(name: &'static str, run: fn(&Case)) -> Entry {
     Entry { name, not_real: None, run }
 }

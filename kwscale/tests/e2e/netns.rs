@@ -42,7 +42,6 @@ const CANARY: &str = "/var/tmp/kwdb-scale-canary";
 /// The part of the sudo password that no quoting changes.
 const PASSWORD_MARKER: &str = "cn4ry-5";
 
-/// The expected state of a host's node.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Node {
     Running,

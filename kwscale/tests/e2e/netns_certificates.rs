@@ -44,7 +44,6 @@ impl<'a> Scene<'a> {
         scene
     }
 
-    /// Adds a host that has KWDB installed but no certificates.
     fn add(&mut self, name: &str) {
         assert_eq!(self.lab.lab_command("add", &["--without-certs"]).stdout.trim(), name);
         self.record_paths(name);
@@ -105,7 +104,6 @@ impl<'a> Scene<'a> {
         self.lab.plan(&["scale-out", "n5", "--certificates", certificates, "--no-await-balance"])
     }
 
-    /// Makes a plan and carries it out.
     #[track_caller]
     fn change(&self, args: &[&str]) -> Out {
         let plan = self.lab.plan(args);
@@ -157,12 +155,10 @@ impl<'a> Scene<'a> {
         keys
     }
 
-    /// Returns the directory of a host's kwbase.
     fn bin(&self, host: &str) -> PathBuf {
         self.lab.inside(&format!("hosts/{host}/root/usr/local/kaiwudb/bin"))
     }
 
-    /// Replaces a host's kwbase with the `SLOW` wrapper.
     fn slow_down_kwbase(&self, host: &str) {
         let own = self.bin(host).join("kwbase");
         fs::rename(&own, self.bin(host).join("kwbase-itself")).unwrap();
@@ -181,7 +177,6 @@ impl<'a> Scene<'a> {
         lines.filter(|line| !line.contains("\"begun\"")).collect()
     }
 
-    /// Resumes the operation, and asserts that it ends.
     #[track_caller]
     fn resume_to_the_end(&self, more: &[&str]) {
         let known = self.journal().len();

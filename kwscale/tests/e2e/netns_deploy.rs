@@ -192,7 +192,6 @@ fn files_with_ca_key(lab: &TestLab<'_>, host: &str) -> Vec<String> {
     found
 }
 
-/// Asserts that only n1 has the CA key: no other host, and not the operator's machine.
 #[track_caller]
 fn assert_only_n1_has_the_ca_key(lab: &TestLab<'_>) {
     const KEY: &str = "/etc/kaiwudb/certs/ca.key";

@@ -13,7 +13,6 @@ use crate::support::{Case, KWSCALE, REFUSED, Running, STOPPED, TestLab, USAGE};
 /// Slow enough for the test to interfere while replicas move.
 const SPEED: u32 = 10;
 
-/// Waits until the running operation moves replicas.
 fn await_moving_replicas(case: &Case, lab: &TestLab<'_>) {
     case.until("replicas move", 60, || lab.status().0["running"]["replicas"].is_array());
 }
@@ -29,7 +28,6 @@ fn start_on_terminal(case: &Case, lab: &TestLab<'_>, words: &str) -> Running {
     )
 }
 
-/// Asserts that the first paragraph of `status` contains all `words`.
 #[track_caller]
 fn assert_status_begins(lab: &TestLab<'_>, words: &[&str]) {
     let out = lab.kwscale(&["status"]).exit(0);

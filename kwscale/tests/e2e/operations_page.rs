@@ -15,7 +15,6 @@ const EXIT_COMMENT: &str = "# exit ";
 /// An element of the page that the test acts on.
 #[derive(Debug)]
 enum Item {
-    /// The start of a block of commands.
     StartOfCommands,
     /// A command for the reader to type.
     Command(&'static str),

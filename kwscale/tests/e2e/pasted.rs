@@ -250,7 +250,6 @@ impl<'a> Operator<'a> {
         self.pastes(&checked, "plan")
     }
 
-    /// Runs an invalid command, and asserts a usage error.
     #[track_caller]
     fn mistypes(&self, words: &[&str], journal: &[&str]) -> Out {
         self.lab.kwscale(&[words, journal].concat()).exit(USAGE)
@@ -355,8 +354,6 @@ impl<'a> Operator<'a> {
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
     }
 
-    /// Asserts that `status`, `watch` and `history` suggest only this form of command for the stopped
-    /// operation.
     #[track_caller]
     fn assert_only_suggestion(&self, only: &str) {
         for words in [&["status"][..], &["watch"], &["history", "--format", "json"]] {

@@ -97,7 +97,6 @@ fn stopped_operation_can_be_paused_too(case: &Case, lab: &TestLab<'_>) {
     assert!(!lab.status().is_decommissioning(6));
 }
 
-/// Starts `kwscale`, and waits until its operation moves replicas.
 fn start_moving(case: &Case, lab: &TestLab<'_>, args: &[&str]) -> Running {
     let mut running = lab.start(args);
     case.until("replicas move", 60, || {

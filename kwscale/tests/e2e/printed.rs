@@ -75,7 +75,6 @@ pub(crate) fn form(command: &str) -> String {
     words().take(depth).chain(options).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the form of each suggested command.
 pub(crate) fn forms(out: &Out) -> Vec<String> {
     commands(out).into_iter().map(form).collect()
 }

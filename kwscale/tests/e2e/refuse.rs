@@ -330,7 +330,6 @@ fn hosts_reports_the_facts(lab: &TestLab<'_>) {
     lab.kwscale(&["hosts", "n4", "n9"]).exit(USAGE).says(&["n9", "n1"]);
 }
 
-/// Returns the configuration `text` with these seeds, and without its hosts.
 fn with_only_seeds(text: &str, seeds: &[&str]) -> String {
     let (head, rest) = text.split_once("seeds = ").unwrap();
     let (_, rest) = rest.split_once('\n').unwrap();

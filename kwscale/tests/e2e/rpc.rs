@@ -14,7 +14,6 @@ const SPEED: u32 = 10;
 const RANGES: &[&str] = &["--ranges", "40"];
 const SECURE: &[&str] = &["--ranges", "40", "--secure"];
 
-/// Asserts that node 5 is removed, the others are members, and all ranges are healthy.
 fn assert_scaled_in(lab: &TestLab<'_>) {
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4]);
@@ -139,7 +138,6 @@ fn scale_in_at_full_speed(lab: &TestLab<'_>) {
     ]);
 }
 
-/// Asserts that the command is refused and prints one line that contains `words`.
 fn assert_refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
     let out = lab.kwscale_with(file, command).exit(REFUSED).says(words);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);

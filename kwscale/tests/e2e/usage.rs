@@ -13,7 +13,6 @@ secure = false
 seeds = ["127.0.0.1:1"]
 "#;
 
-/// The directory for the files of the case.
 struct Home(tempfile::TempDir);
 
 impl Home {
@@ -21,7 +20,6 @@ impl Home {
         self.0.path().join(name).display().to_string()
     }
 
-    /// Writes a file, and returns its path.
     fn write(&self, name: &str, text: &str) -> String {
         let path = self.path(name);
         fs::write(&path, text).unwrap();

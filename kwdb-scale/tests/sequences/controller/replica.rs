@@ -31,7 +31,6 @@ impl Replica {
         Self { number, limits, process: None }
     }
 
-    /// Starts the replica, unless it is running.
     pub(super) async fn start(&mut self, scene: &Scene, site: &Arc<Site>) {
         if self.is_running() {
             return;

@@ -28,7 +28,6 @@ pub(crate) struct Rules {
     replicas: [Replica; 2],
     /// The replica that took the lock last.
     holder: usize,
-    /// The number of records in all journals.
     records: usize,
     last_end: Timestamp,
     deaths: BTreeMap<NodeId, Timestamp>,
@@ -65,7 +64,6 @@ struct Operation {
 }
 
 impl Probe {
-    /// Calls `update` if a controller runs.
     pub(super) fn rules<T>(&self, update: impl FnOnce(&mut Rules) -> T) -> Option<T> {
         self.record().controller.as_mut().map(update)
     }

@@ -40,7 +40,6 @@ impl Timeline {
         self.run_until(self.sleep(time)).await;
     }
 
-    /// Lets time pass until `event` has happened.
     pub(super) async fn run_until<T>(&self, event: impl Future<Output = T>) -> T {
         let mut event = pin!(event);
         loop {

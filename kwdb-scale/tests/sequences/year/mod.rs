@@ -125,7 +125,6 @@ impl Year<'_> {
         Ok(())
     }
 
-    /// Returns a new machine in the zone of `neighbour`.
     fn buy_machine_beside(&self, neighbour: Host) -> Host {
         let mut hosts = (self.scene.next_host().0..).map(Host);
         let host = hosts.find(|host| self.site.zone_of(*host) == self.site.zone_of(neighbour)).unwrap();

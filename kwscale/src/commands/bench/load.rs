@@ -15,10 +15,8 @@ use crate::screen::bench::Percentiles;
 /// The size of a row. Its text repeats, so that the stores stay small.
 const ROW_BYTES: u64 = 8192;
 const ROWS_AT_ONCE: u64 = 128;
-/// The client's pause between two statements.
 const THINKING: Duration = Duration::from_millis(50);
 
-/// Runs statements with `kwbase sql` on the lab's first node.
 fn sql(lab: &Lab, statements: &[String]) -> Result<(), LabError> {
     let host = format!(
         "--host={}",

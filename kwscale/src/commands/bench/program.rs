@@ -51,7 +51,6 @@ pub(super) async fn run_to_end(program: &Path, arguments: &[&str]) -> Result<Fin
     Ok(Finished { at: Instant::now(), noticed: stdout.noticed })
 }
 
-/// The standard output of a program.
 #[derive(Default)]
 struct Events {
     text: String,

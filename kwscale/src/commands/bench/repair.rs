@@ -24,8 +24,6 @@ const LONGEST_BASELINE: Duration = Duration::from_secs(15 * 60);
 /// A range with fewer live replicas is at risk.
 const SAFE_REPLICAS: usize = 3;
 
-/// Compares how long ranges lack a replica when KWDB's documented commands replace a dead node, and when
-/// kwscale does. Prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     let ranking_seconds = Measurement::least_at_risk_s;
     let (documented, kwscale, runs) = compare(

@@ -44,7 +44,6 @@ pub(super) struct Rig<'a> {
     pub last: LabHost,
     /// Number of nodes before the change.
     pub members: usize,
-    /// Number of ranges.
     pub ranges: usize,
     /// The uncompressed bytes on the last node before the change.
     pub bytes: Option<u64>,
@@ -139,7 +138,6 @@ impl<'a> Rig<'a> {
         run_to_end(&self.info.kwbase, &[arguments, &[security.as_str()]].concat()).await
     }
 
-    /// Runs `kwbase start --join` on the last host.
     pub(super) async fn start_last(&self) -> Result<(), Failure> {
         let dir = self.info.dir.clone();
         let name = self.last.name.clone();
@@ -239,7 +237,6 @@ impl<'a> Rig<'a> {
     }
 }
 
-/// Removes the files that a benchmark adds to its lab.
 pub(super) fn remove_files(info: &LabInfo) {
     let _ = std::fs::remove_dir_all(backup_directory(info));
     for file in [rpc_cluster_file(info), plan_file(info)] {
@@ -284,7 +281,6 @@ pub(super) async fn settle(cluster: &Cluster) -> Result<usize, Failure> {
     Err(Failure::other(format!("replicas still move after {} s", LONGEST.as_secs())))
 }
 
-/// Kills all running nodes.
 async fn stop(info: &LabInfo) -> Result<(), Failure> {
     let dir = info.dir.clone();
     let hosts = info.hosts.clone();
@@ -337,7 +333,6 @@ enum Direction {
     Restore,
 }
 
-/// Saves the stores into `dir`, or restores them from there.
 async fn copy(stores: &[PathBuf], dir: &Path, direction: Direction) -> Result<(), Failure> {
     for (i, store) in stores.iter().enumerate() {
         let backup = dir.join(i.to_string());

@@ -16,7 +16,6 @@ use crate::terminal::Ui;
 const FEW_REPLICAS: u64 = 32;
 const FAST_POLL: Duration = Duration::from_millis(200);
 
-/// Compares a scale-in by KWDB's documented commands with one by kwscale, and prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     // Runs are ranked by the seconds until the node was empty, or else until all commands had ended.
     let seconds_until_empty = |way: &Measurement| way.empty_s.unwrap_or(way.whole_s);

@@ -18,8 +18,6 @@ use crate::terminal::Ui;
 /// The data counts as spread when the new node has this fraction of its even share of the replicas.
 const SPREAD: f64 = 0.9;
 
-/// Compares how soon a new node has its share of the replicas after KWDB's documented command, and with
-/// kwscale. Prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     let seconds_until_spread = |way: &Measurement| way.spread_s.unwrap_or(f64::INFINITY);
     let (documented, kwscale, runs) = compare(

@@ -28,7 +28,6 @@ const FIRST_READING: u64 = 1_760_000_000_000;
 /// Deadline for the replicas to agree, and for a range to be placed.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Tables of sensor readings.
 #[derive(Clone, Copy)]
 pub(super) struct Sensors {
     tables: u64,
@@ -47,7 +46,6 @@ impl Sensors {
         }
     }
 
-    /// Creates and fills the tables.
     pub(super) async fn load(
         self,
         session: &Session,

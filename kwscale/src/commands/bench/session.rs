@@ -20,7 +20,6 @@ impl Session {
         in_time(statement, self.0.simple_query(statement)).await
     }
 
-    /// Runs a statement that returns one number.
     pub(super) async fn number(&self, statement: &str) -> Result<u64, Failure> {
         let number = self.run(statement).await?.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.try_get(0).ok()??.parse().ok(),

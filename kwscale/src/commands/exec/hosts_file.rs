@@ -11,7 +11,6 @@ use kwdb_scale_local::read_text_up_to;
 
 use crate::failure::Failure;
 
-/// A host in the file.
 #[derive(Debug)]
 pub(crate) struct Target {
     /// A DNS name or an IP address, without brackets.
@@ -80,7 +79,6 @@ fn split_host_and_port(text: &str) -> Result<(&str, Option<&str>), &'static str>
     Ok((host, None))
 }
 
-/// Reads and parses the file. An error names the file, the line, the reason and the remedy.
 pub(crate) fn read(path: &Path) -> Result<Vec<Target>, Failure> {
     let shown = path.display();
     let limit_mib = 4;

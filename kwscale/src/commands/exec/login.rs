@@ -17,7 +17,6 @@ use crate::failure::Failure;
 /// read command lines.
 const PASSPHRASE: &str = "KWSCALE_KEY_PASSPHRASE";
 
-/// Returns the transport, and the hosts of `--hosts-file` or else of `cluster.toml`, in file order.
 pub(super) async fn transport_and_hosts(
     global: &Global,
     args: &ExecArgs,
@@ -93,7 +92,6 @@ fn key_file(path: &Path) -> KeyFile {
     }
 }
 
-/// Returns the policy that checks host keys against the given `known_hosts` files, or else the default ones.
 pub(super) fn host_keys(files: &[PathBuf]) -> Result<HostKeyPolicy, Failure> {
     for file in files {
         must_be_readable("the known_hosts file", file)?;

@@ -16,14 +16,12 @@ const MAX_INPUT_BYTES: u64 = 256 << 20;
 /// argument to 128 KiB, and each quote takes four bytes once escaped.
 const LONGEST_INLINE_SCRIPT: usize = 24 << 10;
 
-/// The task for every host.
 pub(super) enum Work {
     Run(Command),
     Put { content: Vec<u8>, path: String, mode: u32 },
 }
 
-/// Returns what to do on each host: run `--script`, upload `--put`, or run `--command`. Local files are read
-/// here, so that their errors are reported before any host is contacted.
+/// Local files are read here, so that their errors are reported before any host is contacted.
 pub(super) fn work_from_args(args: &ExecArgs) -> Result<Work, Failure> {
     let deadline = Duration::try_from(args.deadline)
         .map_err(|_| Failure::usage(format!("--deadline {:#} is not a positive duration", args.deadline)))?;

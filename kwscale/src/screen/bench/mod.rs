@@ -23,7 +23,6 @@ pub(crate) struct Percentiles {
     pub(crate) over_a_second: Option<usize>,
 }
 
-/// Formats a row of a table: its name on the left, and each cell aligned to the right.
 fn row(name: &str, cells: &[impl Display]) -> String {
     let cells = Vec::from_iter(cells.iter().map(|cell| format!("{cell:>12}")));
     format!("{name:<24}{}", cells.concat())

@@ -25,7 +25,6 @@ pub(crate) struct Measurement {
     /// A client's latency until the node was empty.
     #[serde(flatten)]
     pub(crate) latency: Percentiles,
-    /// The plan's forecast.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) forecast: Option<Forecast>,
 }

@@ -49,7 +49,6 @@ pub(crate) fn observations_keep_every_field(_: &Case) {
     }
 }
 
-/// Asserts that `new` contains every field and value of `old`.
 fn assert_kept(old: &Value, new: &Value, at: &str) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {

@@ -39,12 +39,10 @@ fn samples(kind: &str) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// Returns the text of one sample.
 fn sample(name: &str) -> String {
     fs::read_to_string(Path::new(SAMPLES).join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
-/// Returns the path and records of each sample journal.
 fn journals() -> Vec<(PathBuf, Vec<JournalRecord>)> {
     let read = |(path, text): (PathBuf, String)| match decode(&text) {
         Ok(records) => (path, records),
@@ -53,7 +51,6 @@ fn journals() -> Vec<(PathBuf, Vec<JournalRecord>)> {
     samples(".jsonl").into_iter().map(read).collect()
 }
 
-/// Returns the plan in a journal's first record.
 fn plan_of(records: &[JournalRecord]) -> &Plan {
     match records.first().map(|r| &r.record) {
         Some(Record::Begun { plan }) => plan,

@@ -68,7 +68,6 @@ async fn assert_resumes_after_last_record(before: &World, records: &[JournalReco
     }
 }
 
-/// Records the hooks that it runs.
 #[derive(Debug, Default)]
 struct Hooks(Mutex<Vec<Hook>>);
 

@@ -25,7 +25,6 @@ pub(super) struct Engine {
     daemon: Option<Daemon>,
 }
 
-/// A running dockerd.
 struct Daemon {
     program: PathBuf,
     child: Child,
@@ -176,7 +175,6 @@ exec {docker} --host unix://{dir}/socket "$@"
         Ok(self)
     }
 
-    /// Runs the engine.
     pub(super) fn call(&self, args: &[&str]) -> Result<String, String> {
         let output = Command::new(&self.program).args(args).stdin(Stdio::null()).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -198,7 +196,6 @@ exec {docker} --host unix://{dir}/socket "$@"
         self.call(&[&[verb], flags.as_slice(), &["--volume=/usr:/usr:ro"], more, &[IMAGE], command].concat())
     }
 
-    /// Returns a field of `inspect` for a container.
     pub(super) fn inspect(&self, name: &str, format: &str) -> String {
         self.call(&["inspect", "--type", "container", "-f", format, name]).unwrap()
     }

@@ -15,7 +15,6 @@ const SPEED: u32 = 40;
 /// The paths of the store and of kwbase in KWDB's own images.
 const STORE: &str = "/kaiwudb/deploy/kaiwudb-container";
 const PROGRAM: &str = "/kaiwudb/bin/kwbase";
-/// The name of the node's container.
 const NAME: &str = "kwdb5";
 /// The name that KWDB's installer gives its container.
 const INSTALLER_NAME: &str = "kaiwudb-container";

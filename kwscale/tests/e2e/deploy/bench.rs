@@ -27,7 +27,6 @@ pub(crate) const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
 pub(crate) const MODE: &str = "/etc/kaiwudb/info/MODE";
 pub(crate) const CA_CERT: &str = "/etc/kaiwudb/certs/ca.crt";
 
-/// The number of nodes that the lab starts with.
 pub(crate) const MEMBERS: usize = 3;
 
 /// A lab of three nodes, and installed hosts `d1`, `d2` … at 127.0.0.11, 127.0.0.12 ….
@@ -40,7 +39,6 @@ pub(crate) struct Bench {
     pub(crate) tmp: tempfile::TempDir,
 }
 
-/// Returns the real kwbase in `KWDB_SCALE_KWBASE`, if set.
 fn real_kwbase() -> Option<PathBuf> {
     std::env::var_os("KWDB_SCALE_KWBASE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
@@ -165,7 +163,6 @@ pub(crate) fn deploy_host(name: &str, standin: &Standin) -> DeployHost {
 }
 
 impl Bench {
-    /// Starts an insecure bench with this number of installed hosts.
     pub(crate) fn with_hosts(hosts: usize) -> Self {
         Self::adjusted(hosts, |_, _, _| {})
     }
@@ -181,7 +178,6 @@ impl Bench {
         set_up(Tls::On, hosts, adjust)
     }
 
-    /// Returns the hosts of the nodes that the lab started with.
     pub(crate) fn members(&self) -> &[LabHost] {
         &self.lab.info().hosts[..MEMBERS]
     }
@@ -216,7 +212,6 @@ impl Bench {
         previous
     }
 
-    /// Runs `systemctl VERB kaiwudb` on a host.
     pub(crate) fn systemctl(&self, name: &str, verb: &str) -> Output {
         Command::new(self.file(name, "/usr/bin/systemctl")).args([verb, "kaiwudb"]).output().unwrap()
     }

@@ -376,7 +376,6 @@ fn deploy_sh_host_with_another_unit_is_rejected(bench: &Bench) {
     assert_eq!(error.field, "owner");
 }
 
-/// Runs a join that must fail, and returns the reason.
 async fn fail_to_join(bench: &Bench, name: &str) -> String {
     match bench.deploy.start(&bench.start_request(name)).await.unwrap() {
         StartOutcome::Failed(reason) => reason,

@@ -87,7 +87,6 @@ fn check_scale_out(file: &str) -> Out {
     kwscale(file, &[&["check"], SCALE_OUT].concat())
 }
 
-/// Returns the path and content of every file below d1's `/etc`.
 fn files_in_etc(bench: &Bench) -> BTreeMap<String, Vec<u8>> {
     fn walk(dir: &Path, found: &mut BTreeMap<String, Vec<u8>>) {
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {

@@ -33,7 +33,6 @@ use crate::netns;
 use crate::support::{Case, TestLab};
 
 const ROUNDS: usize = 3;
-/// The speed of simulated nodes.
 const SPEED: u32 = 20;
 /// Number of members at the start.
 const HOSTS: usize = 4;
@@ -57,7 +56,6 @@ impl From<kwdb_scale::Error> for Failure {
     }
 }
 
-/// The kind of fault that a run injects.
 #[derive(Clone, Copy, PartialEq)]
 enum Failing {
     Processes,

@@ -36,7 +36,6 @@ fn image() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("fleet-image")
 }
 
-/// The way in which the members are installed.
 #[derive(Clone, Copy, PartialEq)]
 enum Layout {
     Bare,
@@ -184,7 +183,6 @@ KWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwd
         self.case.until("the simulator listens", 10, || self.dir.path().join("twin.addr").exists());
     }
 
-    /// Starts `fleet.sh` with these arguments.
     fn start(&self, words: &[&str]) -> Running {
         let mut command = Command::new(script("fleet.sh"));
         command.args(words).env("FLEET_DIR", self.dir.path()).env("FLEET_IMAGE", image());

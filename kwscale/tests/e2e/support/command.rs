@@ -13,7 +13,6 @@ use super::{BUSY, Case};
 /// Number of characters of each stream that the transcript keeps.
 const SHOWN: usize = 6000;
 
-/// The exit code and output of a finished command.
 pub(crate) struct Out {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
@@ -28,7 +27,6 @@ impl fmt::Display for Out {
 }
 
 impl Out {
-    /// Asserts the exit code.
     #[track_caller]
     pub(crate) fn exit(self, code: i32) -> Self {
         assert_eq!(self.code, Some(code), "exit code of {self}");
@@ -45,7 +43,6 @@ impl Out {
         self
     }
 
-    /// Parses standard output as JSON.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|e| panic!("`{}` printed no JSON: {e}", self.line))
@@ -79,7 +76,6 @@ impl Running {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Asserts that the command is still running, and shows its output if it is not.
     #[track_caller]
     pub(crate) fn assert_running(&mut self) {
         let runs = self.runs();

@@ -75,19 +75,16 @@ impl TestLab<'_> {
         self.case.kwscale(&args).exit(0)
     }
 
-    /// Runs `kwscale` with the lab's `cluster.toml`.
     pub(crate) fn kwscale(&self, args: &[&str]) -> Out {
         self.kwscale_with(&self.cluster_file(), args)
     }
 
-    /// Runs `kwscale` with another configuration file.
     pub(crate) fn kwscale_with(&self, file: &str, args: &[&str]) -> Out {
         let mut all = vec!["--cluster", file];
         all.extend(args);
         self.case.kwscale(&all)
     }
 
-    /// Starts `kwscale` with the lab's `cluster.toml`, without waiting for it.
     pub(crate) fn start(&self, args: &[&str]) -> Running {
         let file = self.cluster_file();
         let mut all = vec!["--cluster", file.as_str()];
@@ -108,7 +105,6 @@ impl TestLab<'_> {
         file
     }
 
-    /// Makes a plan and carries it out.
     #[track_caller]
     pub(crate) fn change(&self, args: &[&str]) -> Out {
         let plan = self.plan(args);
@@ -132,7 +128,6 @@ impl TestLab<'_> {
         sleep(Duration::from_secs(80) / if self.case.real.is_some() { 1 } else { speed });
     }
 
-    /// Returns a host's `listen_addr` from `cluster.toml`.
     pub(crate) fn listen_addr(&self, name: &str) -> String {
         self.host_key(name, "listen_addr")
     }
@@ -174,7 +169,6 @@ impl TestLab<'_> {
         path.display().to_string()
     }
 
-    /// Edits `cluster.toml` in place.
     #[track_caller]
     pub(crate) fn rewrite(&self, edit: impl FnOnce(String) -> String) {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
@@ -191,7 +185,6 @@ impl TestLab<'_> {
         }
     }
 
-    /// Sets `control` in `cluster.toml`, replacing any previous value.
     pub(crate) fn set_control(&self, control: &str) {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
         let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("control = ")).collect();
@@ -261,7 +254,6 @@ impl Status {
         self.node(id).is_some_and(|n| n["decommissioning"] == true)
     }
 
-    /// Ids of members.
     pub(crate) fn members(&self) -> Vec<u64> {
         let nodes = self.0["nodes"].as_array().unwrap().iter();
         nodes.filter(|n| n["class"] == "member").map(|n| n["id"].as_u64().unwrap()).collect()

@@ -38,7 +38,6 @@ pub(crate) const NEEDS_PERSON: i32 = 5;
 /// The step that a plain scale-in prints once it has marked its node as decommissioning.
 pub(crate) const STEP_THAT_EMPTIES_THE_NODE: &str = "[2/4]";
 
-/// Runs an asynchronous case to its end.
 pub(crate) fn run<T>(case: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case)
 }
@@ -57,13 +56,11 @@ pub(crate) fn with_kwscale(program: &str) -> Command {
     command
 }
 
-/// Returns the configuration `text` with `line` added to the table of `host`.
 pub(crate) fn with_host_line(text: &str, host: &str, line: &str) -> String {
     let name = format!("name = \"{host}\"\n");
     text.replace(&name, &format!("{name}{line}\n"))
 }
 
-/// Returns the first node of a lab as a gateway.
 pub(crate) fn first_member(info: &LabInfo) -> Gateway {
     let host = &info.hosts[0];
     Gateway {
@@ -128,7 +125,6 @@ impl Case {
         let _ = writeln!(transcript, "{text}");
     }
 
-    /// Runs `kwscale` to its end.
     pub(crate) fn kwscale(&self, args: &[&str]) -> Out {
         self.start(args, &[]).end(self)
     }
