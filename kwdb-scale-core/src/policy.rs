@@ -82,7 +82,6 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
     }
 }
 
-/// Returns `true` if `text` is a duration of exactly `seconds`.
 fn equals_seconds(text: &str, seconds: u32) -> bool {
     text.parse::<SignedDuration>().is_ok_and(|duration| duration == SignedDuration::from_secs(seconds.into()))
 }

@@ -635,7 +635,6 @@ impl StreamRow {
     }
 }
 
-/// Quotes a name as a SQL identifier.
 pub(crate) fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -26,7 +26,6 @@ pub enum ReadError {
     },
 }
 
-/// Parses a JSON document whose `schema` field must equal `schema`.
 pub(crate) fn read<T: DeserializeOwned>(text: &str, schema: &'static str) -> Result<T, ReadError> {
     #[derive(Deserialize)]
     struct Head {

@@ -267,7 +267,6 @@ pub(crate) fn is_wildcard_host(host: &str) -> bool {
     host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified())
 }
 
-/// Joins a host and a port, with brackets around an IPv6 address.
 pub(crate) fn join_address(host: &str, port: u16) -> Address {
     if host.contains(':') {
         Address::new(format!("[{host}]:{port}"))

@@ -6,7 +6,6 @@
 //!
 //! Both forms are fixed: `resume` reads the output of scripts that older versions started.
 
-/// The items of a reply.
 pub(crate) struct Reply<'a>(Vec<&'a str>);
 
 impl<'a> Reply<'a> {
@@ -28,12 +27,10 @@ impl<'a> Reply<'a> {
         self.0.contains(&item)
     }
 
-    /// Returns the values of the items with this tag.
     pub(crate) fn all(&self, tag: char) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter_map(move |item| item.strip_prefix(tag))
     }
 
-    /// Returns the value of the first item with this tag.
     pub(crate) fn first(&self, tag: char) -> Option<&'a str> {
         self.all(tag).next()
     }

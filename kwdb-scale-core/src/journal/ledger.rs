@@ -17,7 +17,6 @@ use crate::request::{Certificates, Goal, Streams};
 use crate::topology::{Gateway, HostName, NodeClass, NodeId};
 use crate::warning::Warning;
 
-/// The latest run of a hook for a node.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct HookRun {
     pub(crate) hook: Hook,
@@ -101,7 +100,6 @@ pub struct Ledger {
     found: Option<(String, Option<String>)>,
     /// The operation is being undone so that dead nodes can be removed.
     gives_way: bool,
-    /// The goal of the plan, with the options that were changed when the operation was resumed.
     pub(crate) goal: Goal,
     /// Hosts on which we may have installed something, each with the report of its removal once that is done.
     pub(crate) installed: BTreeMap<HostName, Option<String>>,
@@ -384,7 +382,6 @@ impl Ledger {
         &self.recommissionable() | &(&self.adopted - &self.stopped)
     }
 
-    /// Returns the latest run of a hook for a node.
     pub(crate) fn hook(&self, hook: Hook, node: NodeId) -> Option<&HookRun> {
         self.hooks.iter().find(|run| (run.hook, run.node) == (hook, node))
     }
@@ -463,7 +460,6 @@ impl Ledger {
         Err(OutOfOrder(format!("step {} where step {} is expected", step + 1, self.cursor + 1)))
     }
 
-    /// Notes that the preflight has passed, and adopts the marks that the plan takes over.
     fn admit(&mut self) {
         self.admitted = true;
         self.adopted =
@@ -494,7 +490,6 @@ impl Ledger {
         }
     }
 
-    /// Notes that the operation has ended or stopped.
     fn end(&mut self, end: &End) {
         self.ended = Some(end.clone());
         let End::Stopped(stopped) = end else { return };

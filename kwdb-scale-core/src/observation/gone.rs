@@ -21,7 +21,6 @@ pub(crate) fn is_down(obs: &Observation, node: &Node) -> bool {
     matches!((&node.expiration, &obs.server_time), (Fact::Known(end), Fact::Known(now)) if end <= now)
 }
 
-/// Returns a pair of node and gateway address for each gateway that sees one of `nodes` as live.
 pub(crate) fn seen_alive(obs: &Observation, nodes: &[NodeId]) -> Vec<(NodeId, String)> {
     let mut found = Vec::new();
     for id in nodes {
@@ -54,7 +53,6 @@ fn liveness_expiration(obs: &Observation, id: NodeId) -> Option<Timestamp> {
     obs.nodes.get(&id)?.expiration.known().copied()
 }
 
-/// Returns `server.time_until_store_dead`.
 pub(crate) fn time_until_dead(obs: &Observation) -> Fact<SignedDuration> {
     match obs.setting(TIME_UNTIL_DEAD) {
         Fact::Known(Some(text)) => match text.parse() {

@@ -589,7 +589,6 @@ struct NodeSources<'a> {
     now: Timestamp,
     gossip: Fact<&'a [NodeRow]>,
     stores: Fact<&'a [StoreRow]>,
-    /// The ids of `stores`.
     reported_stores: BTreeSet<StoreId>,
     replica_counts: Fact<BTreeMap<StoreId, u64>>,
 }

@@ -76,7 +76,6 @@ impl Logical {
         self.relational = total - self.series.values().sum::<f64>();
     }
 
-    /// Returns the time-series databases that have data.
     pub(crate) fn databases(&self) -> impl Iterator<Item = &String> {
         self.series.keys().flatten()
     }

@@ -6,7 +6,6 @@ use crate::request::Pace;
 use crate::topology::{Address, NodeId, format_node_ids};
 
 impl Step {
-    /// Returns `true` for the step that lowers `server.time_until_store_dead`.
     pub(crate) fn lowers_dead_time(&self) -> bool {
         matches!(self, Self::SetSetting { name, .. } if name == TIME_UNTIL_DEAD)
     }

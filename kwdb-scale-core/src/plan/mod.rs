@@ -349,7 +349,6 @@ impl Plan {
         clears.then(|| format!("clear-{}", self.id))
     }
 
-    /// Returns what the plan installs on a host.
     pub(crate) fn installation(&self, host: &HostName) -> Option<&Installation> {
         self.steps.iter().find_map(|step| match step {
             Step::Install { host: there, installation } if there == host => Some(installation),

@@ -338,7 +338,6 @@ impl<'a> JoinCandidates<'a> {
     }
 }
 
-/// Returns the steps that run a hook for each node, if the request has that hook.
 fn hook_steps<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -> Vec<Step> {
     if !request.operation.extra_options().hooks.contains(&hook) {
         return Vec::new();
@@ -346,7 +345,6 @@ fn hook_steps<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[
     nodes.iter().map(|node| Step::Hook { hook, node: node.clone().into() }).collect()
 }
 
-/// Returns the steps that remove live nodes, from the mark to the stop.
 fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
     let mut steps = vec![Step::Mark { nodes: nodes.to_vec() }, Step::AwaitEmpty { nodes: nodes.to_vec() }];
     steps.extend(hook_steps(request, Hook::Leaving, nodes));
@@ -366,7 +364,6 @@ fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
     steps
 }
 
-/// Returns the steps that remove dead nodes, with their hooks.
 fn repair_steps(nodes: &[NodeId], request: &Request, lowers_dead_time: bool) -> Vec<Step> {
     let mut steps = vec![Step::MarkGone { nodes: nodes.to_vec() }];
     steps.extend(hook_steps(request, Hook::Leaving, nodes));
@@ -534,7 +531,6 @@ fn issuer_fingerprint(
     }
 }
 
-/// Returns the steps that a host needs before its node can start.
 fn preparation_steps(
     observation: &Observation,
     request: &Request,

@@ -154,7 +154,6 @@ impl Plan {
     }
 }
 
-/// Describes what a step does with old data, if it clears any.
 fn describe_clearing(step: &Step) -> Option<String> {
     let Step::ClearData { host, directories, .. } = step else { return None };
     let each = directories.iter().map(|directory| match &directory.aside {

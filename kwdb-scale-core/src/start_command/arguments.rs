@@ -84,7 +84,6 @@ impl Arguments {
         is_kwbase(&self.program) || self.program == file_name(program)
     }
 
-    /// Returns every value of a flag, in order.
     pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.flags.iter().filter(move |(flag, _)| flag == name).map(|(_, value)| value.as_str())
     }
@@ -175,7 +174,6 @@ fn program_index(words: &[&str]) -> usize {
     kwbase.unwrap_or_else(|| subcommand.unwrap_or(0).saturating_sub(1))
 }
 
-/// Returns `true` if a word is the path of a program whose name starts with `kwbase`.
 pub(super) fn is_kwbase(word: &str) -> bool {
     !word.starts_with('-') && file_name(word).starts_with("kwbase")
 }

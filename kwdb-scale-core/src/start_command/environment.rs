@@ -37,7 +37,6 @@ pub(crate) fn split(command: &str) -> Vec<String> {
     words
 }
 
-/// Appends the text up to the closing `quote` to `text`.
 fn read_quoted(chars: &mut impl Iterator<Item = char>, quote: char, text: &mut String) {
     while let Some(c) = chars.next().filter(|c| *c != quote) {
         match c {
@@ -82,7 +81,6 @@ pub(crate) fn is_in_shell(words: &[String]) -> bool {
 pub(crate) struct Environment(BTreeMap<String, String>);
 
 impl Environment {
-    /// Returns the variables of one environment file.
     pub(crate) fn from_file(text: &str) -> Self {
         let mut environment = Self::default();
         environment.read_file(text);
@@ -98,7 +96,6 @@ impl Environment {
         }
     }
 
-    /// Removes a variable.
     pub(crate) fn unset(&mut self, name: &str) {
         self.0.remove(name);
     }
@@ -163,7 +160,6 @@ impl Environment {
         text.matches('$').count().saturating_mul(longest) > LARGEST_EXPANSION
     }
 
-    /// Returns the value of a variable, which is empty if it is not set.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }

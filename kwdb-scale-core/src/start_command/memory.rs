@@ -27,7 +27,6 @@ impl MemoryFlags {
         Self(values.filter(|(_, value)| MemorySize::parse(value).is_some()).collect())
     }
 
-    /// Adds the flags of `model` that these lack.
     pub(crate) fn inherit(&mut self, model: Self) {
         for (name, value) in model.0 {
             self.0.entry(name).or_insert(value);

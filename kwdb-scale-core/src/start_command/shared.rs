@@ -79,7 +79,6 @@ impl SharedFlags {
         })
     }
 
-    /// Returns a start command that has these flags.
     pub(crate) fn command(&self) -> Vec<String> {
         let mut words = vec!["kwbase".to_owned(), "start".to_owned(), self.max_offset_flag()];
         words.extend(self.cluster_name_flag());

@@ -18,7 +18,6 @@ pub(super) struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// Fails unless every row has one value for each column.
     pub(super) fn new<C: AsRef<str>>(
         query: &'static str,
         columns: &'a [C],
@@ -70,12 +69,10 @@ impl Cells<'_> {
         self.text(column).filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
-    /// Returns the value. Fails if it is NULL or the column is missing.
     pub(super) fn required(&self, column: &str) -> Result<&str, StatementError> {
         self.text(column).ok_or_else(|| self.no_value_error(column))
     }
 
-    /// Parses an integer that must fit in `T`.
     pub(super) fn number<T: FromStr>(&self, column: &str) -> Result<Option<T>, StatementError> {
         self.parse_with(column, "a whole number in range", |text| text.parse().ok())
     }
@@ -91,7 +88,6 @@ impl Cells<'_> {
         self.number(column)?.ok_or_else(|| self.no_value_error(column))
     }
 
-    /// Parses `true`, `false`, `t` or `f`.
     pub(super) fn bool(&self, column: &str) -> Result<Option<bool>, StatementError> {
         self.parse_with(column, "a truth value", |text| match text {
             "true" | "t" => Some(true),

@@ -750,7 +750,6 @@ fn split_first_literal(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// Parses the number after the first `LIMIT` of a statement.
 fn parse_limit(text: &str) -> Option<u32> {
     let (_, rest) = text.split_once(" LIMIT ")?;
     rest.split(')').next()?.parse().ok()

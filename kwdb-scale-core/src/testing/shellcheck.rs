@@ -4,7 +4,6 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// Lints the script after each `-c` of a command.
 #[track_caller]
 pub(crate) fn lint_command(argv: &[impl AsRef<str>]) {
     let scripts = Vec::from_iter(argv.windows(2).filter(|words| words[0].as_ref() == "-c"));

@@ -268,7 +268,6 @@ fn accepts_a_batch_that_cannot_hold_all_replicas_of_a_shrinking_range() {
     assert_eq!(cure_for_batch(Members { before: 7, after: 3 }, all_at_once), None, "only four nodes leave");
 }
 
-/// Returns the checks that report side effects of a scale-in with these options.
 fn side_effects(finish: Finish, drain: bool) -> Vec<String> {
     let cluster = Cluster::new(4);
     let mut request = cluster.request(scale_in(&[4]));

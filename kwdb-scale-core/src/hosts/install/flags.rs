@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 /// Flags by their long names, each with all its values. A flag without values is removed.
 pub(super) type Flags = Vec<(String, Vec<String>)>;
 
-/// Returns the words for a flag, such as `--store=/a --store=/b`.
 pub(super) fn spell(name: &str, values: &[String]) -> String {
     let word =
         |value: &String| if value == "true" { format!("--{name}") } else { format!("--{name}={value}") };

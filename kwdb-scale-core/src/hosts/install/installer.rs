@@ -23,7 +23,6 @@ const SYSCTL_FILE: &str = "/etc/sysctl.d/60-kaiwudb.conf";
 /// The item with which `target.sh look` reports that the node's user exists.
 const USER_EXISTS: &str = "U";
 
-/// The two hosts of an installation.
 pub(crate) struct Installer<'a, H: ?Sized> {
     pub(crate) host: Remote<'a, H>,
     pub(crate) model: Remote<'a, H>,
@@ -348,7 +347,6 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         }
     }
 
-    /// Creates the node's user, its group and the directories on the new host.
     async fn create_account(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {
         let recipe = self.planned_recipe(installation, join).await?;
 

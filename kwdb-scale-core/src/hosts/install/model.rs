@@ -2,7 +2,6 @@
 
 use crate::hosts::reply::{Reply, keyed};
 
-/// A text file.
 #[derive(Clone)]
 pub(super) struct Text {
     pub(super) path: String,
@@ -10,7 +9,6 @@ pub(super) struct Text {
     pub(super) text: String,
 }
 
-/// A unit with its account.
 #[derive(Clone, Default)]
 pub(super) struct Service {
     /// The unit's file, then its drop-ins.
@@ -23,7 +21,6 @@ pub(super) struct Service {
     pub(super) image: Option<(String, u64)>,
     /// The bytes that are free for an archive of the image.
     pub(super) free: Option<u64>,
-    /// The current value of `vm.max_map_count`.
     pub(super) max_map_count: Option<u64>,
     pub(super) user: String,
     pub(super) group: String,

@@ -129,7 +129,6 @@ pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<O
     found.collect()
 }
 
-/// Returns an obstacle for each program that the unit needs and the new host lacks.
 pub(super) fn missing_programs(recipe: &Recipe) -> Vec<Obstacle> {
     let mut obstacles = Vec::new();
     for &program in &recipe.missing {

@@ -24,7 +24,6 @@ const REFUSED_FLAGS: [&str; 9] = [
     "locality-advertise-addr",
 ];
 
-/// Returns the first flag that an installation does not support.
 pub(super) fn refused_flag(arguments: &Arguments) -> Option<&'static str> {
     REFUSED_FLAGS.into_iter().find(|name| arguments.get(name).is_some_and(|value| value != "false"))
 }
@@ -128,7 +127,6 @@ fn adapt_address(model: &Address, rpc: &Address, port: Option<u16>) -> Address {
     }
 }
 
-/// Returns `cache`, `extra_flags` and the other options of a host, as flags.
 pub(super) fn options(host: &KwbaseHost) -> Arguments {
     Arguments::parse(&[vec!["kwbase".to_owned(), "start".to_owned()], host.start_options()].concat())
 }

@@ -267,7 +267,6 @@ fn adapt_mode_record(text: &str, on_machine: &Arguments, host: &KwbaseHost) -> S
     replace_lines(text, &[(3, store), (4, port.to_string()), (5, http_port.to_string()), (last, name)])
 }
 
-/// Replaces lines by their index, from 0.
 fn replace_lines(text: &str, replacements: &[(usize, String)]) -> String {
     let mut edited = String::new();
     for (index, old) in text.lines().enumerate() {

@@ -23,7 +23,6 @@ pub(crate) struct Remote<'a, H: ?Sized> {
     pub(crate) deadline: Duration,
 }
 
-/// Joins lines for the standard input of a script.
 pub(super) fn lines(lines: impl IntoIterator<Item = String>) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
 }
@@ -36,7 +35,6 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         }
     }
 
-    /// Runs `model.sh`, and returns its reply.
     pub(super) async fn run_model_script(&self, words: &[&str]) -> Result<String, PortError> {
         self.run_script(Command::new(
             sh(MODEL).into_iter().chain(words.iter().map(|word| (*word).to_owned())),
@@ -93,7 +91,6 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         Err(PortError::new(PortErrorKind::CommandFailed, format!("host {}: {why}", self.host.name)))
     }
 
-    /// Returns the error for a part of the model that differs from the plan.
     pub(super) fn changed_error(&self, what: &str) -> PortError {
         let text = format!(
             "{what} on host {} has changed since the plan was made; undo the operation, and plan again",

@@ -59,7 +59,6 @@ impl Service {
         values
     }
 
-    /// Returns the compose file, if the unit runs one.
     pub(super) fn compose(&self) -> Option<Compose> {
         self.compose_file.as_ref().map(|file| Compose::parse(&file.text))
     }

@@ -33,7 +33,6 @@ const REFUSED_DIRECTIVES: [&str; 8] = [
 /// The paths of the programs that a unit may run on the new host, by name. Only root can change them.
 pub(super) type Tools = BTreeMap<String, String>;
 
-/// The service of a new host.
 pub(super) struct Adapted {
     pub(super) service: Service,
     /// The value to which its unit sets `vm.max_map_count`.
@@ -296,7 +295,6 @@ fn edit_exec_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
     }
 }
 
-/// Replaces the start command in the compose file, if there is one.
 fn edit_compose_command(service: &mut Service, edit: impl Fn(&str) -> String) -> Result<(), String> {
     if let Some(file) = &mut service.compose_file {
         file.text = Compose::parse(&file.text).edit_command(edit)?;
@@ -304,7 +302,6 @@ fn edit_compose_command(service: &mut Service, edit: impl Fn(&str) -> String) ->
     Ok(())
 }
 
-/// Returns the program's file name and the arguments of a command.
 fn program_and_arguments(command: &str) -> Vec<&str> {
     let mut words: Vec<&str> = command.split_whitespace().collect();
     if let Some(program) = words.first_mut() {

@@ -153,12 +153,10 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         &self.transport
     }
 
-    /// Replaces the configuration of a host.
     pub(crate) fn replace_host(&mut self, host: KwbaseHost) {
         self.hosts.insert(host.name.clone(), host);
     }
 
-    /// Returns the host whose node has this address.
     pub(crate) fn host_at(&self, address: &Address) -> Option<&KwbaseHost> {
         self.hosts.values().find(|h| h.is_own(address))
     }
@@ -254,7 +252,6 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(statuses)
     }
 
-    /// Adds the cluster's name to a command that uses the admin RPC.
     pub(super) async fn add_cluster_name(
         &self,
         host: &KwbaseHost,
@@ -264,7 +261,6 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         line.in_cluster(self.cluster_name.get(host, via).await.as_deref())
     }
 
-    /// Connects to each address of the host's node, and returns those that accept.
     async fn probe_open_addresses(&self, host: &KwbaseHost) -> Fact<Vec<Address>> {
         let mut open = Vec::new();
         let mut unclear = None;
@@ -463,7 +459,6 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(report)
     }
 
-    /// Returns the path of the CA's private key, if it is a file on this host.
     fn ca_key_path_on(&self, host: &HostName) -> Option<&str> {
         let (key_host, path) = self.authority.as_ref()?.issuer.key_file()?;
         (key_host == host).then_some(path)
@@ -519,7 +514,6 @@ impl From<CommandError> for PortError {
     }
 }
 
-/// Returns the first match of several searches. If there is none and a search failed, returns its error.
 pub(crate) fn first_found(
     searches: Vec<Result<Option<String>, PortError>>,
 ) -> Result<Option<String>, PortError> {

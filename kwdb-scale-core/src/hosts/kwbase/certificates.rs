@@ -175,7 +175,6 @@ fn trusted_fingerprint(ca: Certificate, issuing_ca: &str) -> String {
     if ca.is_or_has(issuing_ca) { issuing_ca.to_owned() } else { ca.fingerprint }
 }
 
-/// Returns the host names and IP addresses that are configured for the host's node.
 fn configured_names(host: &KwbaseHost) -> Vec<String> {
     let addresses =
         [&host.advertise_addr, &host.listen_addr, &host.advertise_sql_addr, &host.sql_addr].into_iter();

@@ -17,7 +17,6 @@ use crate::hosts::reply::Reply;
 use crate::plan::OldDirectory;
 use crate::ports::{CommandOutput, PortError, PortErrorKind};
 
-/// The shell functions that both scripts use.
 const REPLY_FUNCTIONS: &str = include_str!("say.sh");
 
 /// Arguments: the [places](users::places) of the directories, and the command line of the other script.
@@ -177,7 +176,6 @@ mod tests {
         store
     }
 
-    /// Returns `true` if `dir` has the file that `create_store` wrote.
     fn has_store_data(dir: &Path) -> bool {
         dir.join("kwbase.start_mode").is_file()
     }

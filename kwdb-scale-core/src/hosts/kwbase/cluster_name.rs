@@ -6,7 +6,6 @@ use crate::hosts::command::KwbaseHost;
 use crate::ports::{FactSource, Gateway};
 use crate::rows::{Query, Rows};
 
-/// The name of a cluster, read once.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterName {
     pub(super) facts: Option<Arc<dyn FactSource>>,

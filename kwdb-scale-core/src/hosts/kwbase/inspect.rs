@@ -18,7 +18,6 @@ fn external_directory(words: &[String]) -> Option<String> {
     arguments.get("external-io-dir").filter(|dir| !["", "disabled"].contains(dir)).map(str::to_owned)
 }
 
-/// Returns the start command that the configuration gives.
 fn configured_command(host: &KwbaseHost) -> Vec<String> {
     let stores = host.stores.iter().map(|store| format!("--store={}", store.value()));
     [host.program.clone(), "start".to_owned()].into_iter().chain(stores).chain(host.start_options()).collect()

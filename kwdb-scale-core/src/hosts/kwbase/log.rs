@@ -42,7 +42,6 @@ fn log_file(host: &KwbaseHost) -> String {
     format!("{store}/logs/kwbase.log")
 }
 
-/// Returns the command that prints the end of a file.
 fn tail_argv(file: String) -> [String; 5] {
     ["sh".to_owned(), "-c".to_owned(), SCRIPT.to_owned(), "sh".to_owned(), file]
 }

@@ -12,7 +12,6 @@ use crate::topology::HostName;
 const SCRIPT: &str = include_str!("names.sh");
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
-    /// Looks up `names` on a host, and returns the IP addresses of each.
     pub(super) async fn resolve_names(
         &self,
         host: &HostName,

@@ -19,7 +19,6 @@ const OUTPUT_MAX: usize = 1 << 20;
 const OUTPUT_LINES: usize = 12;
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
-    /// Starts the node through its unit or container, or else as a detached process.
     pub(super) async fn start_node(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         let host = self.require_host(&node.host)?;
         // `host.start` only builds the command line. Here it rejects an invalid request before anything runs.

@@ -16,7 +16,6 @@ const RESERVED_AFTER_DRAIN: Duration = Duration::from_secs(15);
 /// The longest drain before a unit is stopped.
 const MAX_DRAIN_BEFORE_UNIT_STOP: Duration = Duration::from_secs(90);
 
-/// Selects between a stop and its read-only part.
 #[derive(Clone, Copy)]
 enum StopMode {
     Stop,
@@ -147,7 +146,6 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(())
     }
 
-    /// Returns the node's host, if it is configured.
     pub(super) fn host_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
         self.hosts.get(node.host.as_ref()?)
     }

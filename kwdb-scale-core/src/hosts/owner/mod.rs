@@ -57,7 +57,6 @@ pub(crate) fn expected_start_values(host: &KwbaseHost) -> Described {
     }
 }
 
-/// The shell functions that all scripts use.
 const COMMON: &str = include_str!("common.sh");
 /// Defines the shell function that asks a remaining member whether the node is marked and empty.
 const GUARD_SCRIPT: &str = include_str!("guard.sh");
@@ -159,10 +158,8 @@ fn reply_lines(stdout: &str) -> Vec<(&str, &str)> {
     stdout.lines().filter_map(reply::line).map(|(word, text)| (word, text.trim())).collect()
 }
 
-/// The result of a stop through the owner.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct StopReport {
-    /// `true` if the node was already down.
     pub(crate) was_down: bool,
     /// The restart policy that a container keeps, because its engine cannot change it. It has no effect at
     /// boot.
@@ -320,7 +317,6 @@ mod tests {
 
     const NO_NODE: &str = "0";
 
-    /// Runs the script that finds the pid of the node with this store.
     fn find_node_pid(store: &Path) -> String {
         let mut host = KwbaseHost::new("n4", Security::Insecure);
         host.owner = Owner::Pid;

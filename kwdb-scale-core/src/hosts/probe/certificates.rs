@@ -78,7 +78,6 @@ fn parse_file_entry(value: &str) -> Option<CertificateFile> {
     })
 }
 
-/// Parses the comparison of a key with its certificate.
 pub(crate) fn parse_key_match(value: &str) -> Fact<KeyMatch> {
     match value {
         "yes" => Fact::Known(KeyMatch::Fits),

@@ -5,12 +5,9 @@
 use crate::host_facts::{InstallMethod, Installed, MODE_FILE, NODE_FILE, Peers};
 use crate::topology::{Address, StartMode};
 
-/// The security mode of an installation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum InstallSecurity {
-    /// `insecure`.
     Insecure,
-    /// `tls`.
     Tls,
     /// `tlcp`, which the open-source kwbase does not have.
     Tlcp,
@@ -86,13 +83,11 @@ impl From<Mode> for Installed {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("line {line} of {file} is '{}', not {expected}", found.escape_debug())]
 pub(crate) struct InfoError {
-    /// The path of the file.
     pub(crate) file: &'static str,
     /// Line number from 1.
     pub(crate) line: usize,
     /// The text of the line. Empty if there is no such line.
     pub(crate) found: String,
-    /// A description of the expected value.
     pub(crate) expected: &'static str,
 }
 

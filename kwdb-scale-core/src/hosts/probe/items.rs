@@ -6,7 +6,6 @@ use crate::fact::Fact;
 use crate::host_facts::{Limit, text};
 use crate::hosts::reply;
 
-/// The reason for a fact whose item is missing.
 pub(super) const NOT_REPORTED: &str = "the host did not report it";
 
 /// The facts of a list of items, by key and in order.
@@ -21,17 +20,14 @@ impl<'a> Facts<'a> {
         Self(map)
     }
 
-    /// Returns `true` if there are no items.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns the values of all items with this key.
     pub(super) fn all(&self, key: &str) -> &[&'a str] {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the value of the first item with this key.
     pub(super) fn one(&self, key: &str) -> Option<&'a str> {
         self.all(key).first().copied()
     }

@@ -132,9 +132,7 @@ const END: &str = "emit E\n";
 /// (`yes`, `no` or `unasked`).
 #[derive(Clone, Debug)]
 pub(crate) struct ExtraScript {
-    /// The script.
     pub(crate) script: String,
-    /// Its positional arguments.
     pub(crate) arguments: Vec<String>,
 }
 
@@ -164,7 +162,6 @@ pub(crate) fn sh(parts: &[&str]) -> [String; 4] {
 /// The engines that may run the installer's container.
 const ENGINES: &str = "docker podman";
 
-/// The input of the probe.
 #[derive(Clone, Debug)]
 pub(crate) struct Question {
     /// The path of kwbase.
@@ -189,7 +186,6 @@ pub(crate) struct Question {
     pub(crate) authority_key: Option<String>,
     /// Directories, those that must be empty first.
     pub(crate) directories: Vec<(String, DirectoryUse)>,
-    /// An extra script to run in the same command.
     pub(crate) also: Option<ExtraScript>,
     pub(crate) may_root: MayRoot,
 }

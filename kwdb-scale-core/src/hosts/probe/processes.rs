@@ -9,7 +9,6 @@ use crate::host_facts::{DEFAULT_STORE, Limit, NodeProcess, OtherService, Surroun
 use crate::start_command::{Arguments, MemoryFlags};
 use crate::topology::Address;
 
-/// The subcommands that start a node.
 const START_SUBCOMMANDS: [&str; 3] = ["start", "start-single-replica", "start-single-node"];
 
 /// Sets `nodes` to the `cmdline` files of the nodes, and prints them all in one item: a header with each

@@ -35,7 +35,6 @@ pub(crate) struct RoundTrip {
     pub(crate) answered: Timestamp,
 }
 
-/// The result of the probe.
 #[derive(Clone)]
 pub(crate) struct Report {
     pub(crate) build: Fact<String>,
@@ -54,7 +53,6 @@ pub(crate) struct Report {
     pub(crate) was_denied: bool,
 }
 
-/// Returns a result in which every fact is unknown for the same reason.
 pub(crate) fn all_unknown(question: &Question, why: &str) -> Report {
     read_items(question, &[], &[], None, why)
 }
@@ -242,7 +240,6 @@ fn add_what_unit_starts(setup: &mut Setup, configured: &str, command: &[String],
     }
 }
 
-/// Escapes the control characters and backslashes in a file name.
 fn escape_file_name(name: &str) -> String {
     let mut text = String::new();
     for c in name.chars() {

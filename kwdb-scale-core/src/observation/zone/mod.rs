@@ -26,13 +26,9 @@ const SYSTEM_DATABASE: u64 = 1;
 pub(crate) enum ZoneObject {
     /// `RANGE default`, `meta`, `liveness`, `system` or `timeseries`.
     Range(String),
-    /// A database.
     Database(String),
-    /// A table.
     Table(String),
-    /// An index of a table.
     Index(String),
-    /// A partition of a table's index.
     Partition(String),
     /// The row names no object.
     Unknown,
@@ -136,7 +132,6 @@ impl ConstraintGroup {
     }
 }
 
-/// A zone configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Zone {
     /// Id of the object. For an index or a partition, the id of its table.
@@ -237,11 +232,9 @@ pub(crate) struct Candidates<'a> {
     /// Lowest replication factor of the zones. 1 if the range's table or database was dropped, because KWDB
     /// then no longer reports its factor.
     pub(crate) min: u32,
-    /// Highest replication factor of the zones.
     pub(crate) max: u32,
 }
 
-/// Every zone of a cluster.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ZoneSet {
     zones: Vec<Zone>,

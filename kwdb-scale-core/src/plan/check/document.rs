@@ -174,7 +174,6 @@ fn check_policy_sane(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that the kind of the change matches the nodes that join and leave.
 fn check_change_kind(case: &Case<'_>, report: &mut Report) {
     let change = &case.plan.change;
     let kind = match (change.add.is_empty(), change.remove.is_empty()) {
@@ -236,13 +235,11 @@ fn resolve_nodes(case: &Case<'_>, references: &[NodeRef]) -> BTreeSet<NodeId> {
         .collect()
 }
 
-/// Removes from `nodes` those that were live members at planning time.
 fn without_members(case: &Case<'_>, mut nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     nodes.retain(|id| case.fingerprint().nodes.get(id).is_none_or(|n| n.class != NodeClass::Member));
     nodes
 }
 
-/// Checks that no host joins and no node leaves unless the request asks for it.
 fn check_change_asked(case: &Case<'_>, report: &mut Report) {
     let (hosts, nodes) = requested_changes(case, &case.plan.request.operation);
     for host in case.plan.change.add.iter().filter(|h| !hosts.contains(h)) {
@@ -297,7 +294,6 @@ fn check_leaving_as_changed(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that a plan has steps if it changes the members, and none otherwise.
 fn check_empty_iff_nothing(case: &Case<'_>, report: &mut Report) {
     match (case.plan.change.kind, case.plan.steps.len()) {
         (OperationKind::Nothing, 0) => {}
@@ -342,7 +338,6 @@ fn check_start_mode_uniform(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that nodes leave only a multi-replica cluster.
 fn check_single_replica_stays(case: &Case<'_>, report: &mut Report) {
     if case.plan.start_mode != StartMode::MultiReplica && case.something_leaves() {
         report.in_plan(format!(
@@ -406,7 +401,6 @@ fn check_leaving_identity(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that the host of each leaving node is configured with that node's address.
 fn check_leaving_host(case: &Case<'_>, report: &mut Report) {
     for leaving in &case.plan.leaving {
         let Some(host) = &leaving.host else { continue };
@@ -467,7 +461,6 @@ fn check_gateways_enough(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that each gateway was a live member at its address when the plan was made.
 fn check_gateways_members(case: &Case<'_>, report: &mut Report) {
     for gateway in &case.plan.gateways {
         let nodes = &case.fingerprint().nodes;

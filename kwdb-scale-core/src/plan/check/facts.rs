@@ -123,7 +123,6 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
-/// Returns `true` if the node is known to be a healthy member that is not marked, draining or upgrading.
 fn is_live_member(node: &Node) -> bool {
     node.class == NodeClass::Member
         && node.is_healthy() == Fact::Known(true)
@@ -132,7 +131,6 @@ fn is_live_member(node: &Node) -> bool {
         && node.upgrading == Fact::Known(false)
 }
 
-/// Returns `true` if the node's liveness had expired at the observation's server time.
 fn has_expired(node: &Node, observation: &Observation) -> bool {
     match (&node.expiration, &observation.server_time) {
         (Fact::Known(end), Fact::Known(now)) => end <= now,
@@ -145,12 +143,10 @@ fn was_left_drained(node: &Node) -> bool {
     node.class == NodeClass::Leaving && node.replicas == Fact::Known(0)
 }
 
-/// Returns the nodes that are not removed.
 fn unremoved_nodes(observation: &Observation) -> impl Iterator<Item = &Node> {
     observation.nodes.values().filter(|n| n.class != NodeClass::Removed)
 }
 
-/// Returns the live members that do not leave.
 fn remaining_members<'a>(case: &Case<'_>, observation: &'a Observation) -> Vec<&'a Node> {
     let leaving = case.leaving_ids();
     unremoved_nodes(observation).filter(|n| is_live_member(n) && !leaving.contains(&n.id)).collect()
@@ -189,7 +185,6 @@ fn check_observed_known_ids(case: &Case<'_>, observation: &Observation, report: 
     }
 }
 
-/// Checks that each node that is up runs in the plan's start mode.
 fn check_observed_start_mode(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
@@ -354,7 +349,6 @@ fn check_observed_minimum(case: &Case<'_>, observation: &Observation, report: &m
     }
 }
 
-/// Parses the replication factor from a zone's full configuration. Returns `None` if it is missing.
 fn replication_factor(zone: &ZoneRow) -> Option<u32> {
     let (_, rest) = zone.full_config_sql.as_deref()?.split_once("num_replicas = ")?;
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();

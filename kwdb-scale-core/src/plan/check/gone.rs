@@ -40,7 +40,6 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
-/// Checks that a repair has only the steps for dead nodes, and any other plan only those for live ones.
 fn check_gone_as_stated(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         match (step, case.is_repair()) {
@@ -63,7 +62,6 @@ fn check_gone_untouched(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that a repair removes no node that was a live member at planning time.
 fn check_gone_dead(case: &Case<'_>, report: &mut Report) {
     if !case.is_repair() {
         return;

@@ -83,13 +83,10 @@ pub struct Rule {
 /// The function that checks a rule.
 #[derive(Clone, Copy, Debug)]
 enum Checker {
-    /// Needs only the plan.
     Plan(fn(&Case<'_>, &mut Report)),
-    /// Compares the plan with an observation.
     Facts(fn(&Case<'_>, &Observation, &mut Report)),
 }
 
-/// Creates a rule that needs only the plan.
 const fn rule(
     name: &'static str,
     source: &'static str,
@@ -161,12 +158,10 @@ struct Report {
 }
 
 impl Report {
-    /// Reports a violation of the plan as a whole.
     fn in_plan(&mut self, message: impl Into<String>) {
         self.found.push((None, message.into()));
     }
 
-    /// Reports a violation in one step.
     fn in_step(&mut self, step: usize, message: impl Into<String>) {
         self.found.push((Some(step), message.into()));
     }
@@ -262,12 +257,10 @@ impl<'a> Case<'a> {
         if self.plan.request.operation.extra_options().take_over { self.plan.leaving.len() } else { 0 }
     }
 
-    /// Returns `true` if the plan removes this node as a dead one.
     fn removes_as_dead(&self, node: NodeId) -> bool {
         self.is_repair() && self.plan.leaving.iter().any(|leaving| leaving.node == node)
     }
 
-    /// Returns `true` if the node was already leaving when the plan was made.
     fn was_leaving(&self, node: NodeId) -> bool {
         self.fingerprint().nodes.get(&node).is_some_and(|node| node.class == NodeClass::Leaving)
     }
@@ -294,7 +287,6 @@ impl<'a> Case<'a> {
             .collect()
     }
 
-    /// Returns the live members in the fingerprint that advertise `address`.
     fn members_at(&self, address: &Address) -> impl Iterator<Item = NodeId> {
         self.fingerprint()
             .nodes
@@ -316,7 +308,6 @@ fn needed_replicas(factor: u32, members: usize) -> usize {
     odd.max(3).min(factor)
 }
 
-/// Returns the values that occur more than once.
 fn repeated<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     let mut seen = BTreeSet::new();
     let mut twice = BTreeSet::new();
@@ -330,7 +321,6 @@ fn repeated<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     twice
 }
 
-/// Joins values with commas, or returns `none` if there are none.
 fn list<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = items.into_iter().map(|i| i.to_string()).collect();
     if texts.is_empty() { "none".to_owned() } else { texts.join(", ") }

@@ -166,7 +166,6 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
-/// Checks that the join steps have exactly the hosts that the plan's change adds, in the same order.
 fn check_joins_as_changed(case: &Case<'_>, report: &mut Report) {
     let joins: Vec<&HostName> = case.joins().map(|j| j.host).collect();
     if joins.iter().copied().ne(&case.plan.change.add) {
@@ -342,7 +341,6 @@ fn check_install_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that a host's unit is enabled only in the step directly after its node has joined.
 fn check_enable_after_join(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::Enable { host } = step else { continue };
@@ -389,7 +387,6 @@ fn check_join_list(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Returns the indices of the steps that wait for balance.
 fn balance_steps<'a>(case: &'a Case<'a>) -> impl Iterator<Item = usize> + 'a {
     case.steps().filter(|(_, s)| matches!(s, Step::AwaitBalance)).map(|(i, _)| i)
 }
@@ -502,7 +499,6 @@ fn check_mark_after_joins(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that the plan waits for a node to empty only after it has marked it.
 fn check_empty_after_mark(case: &Case<'_>, report: &mut Report) {
     for (index, nodes) in case.empty_waits() {
         let marked = |node: &&NodeId| case.marks().any(|(i, marked)| i < index && marked.contains(node));
@@ -517,7 +513,6 @@ fn check_empty_after_mark(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that the plan waits for each leaving node to empty, and for no other.
 fn check_empty_covers(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
     let mut awaited = BTreeSet::new();
@@ -545,7 +540,6 @@ fn check_stop_leaving_only(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that a leaving node is drained or stopped only after the plan has waited for it to empty.
 fn check_stop_after_empty(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
     // `stop-leaving-only` reports nodes that do not leave, and `empty-after-mark` checks that the wait
@@ -557,7 +551,6 @@ fn check_stop_after_empty(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that a node is drained at most once and stopped at most once, in that order.
 fn check_stop_once(case: &Case<'_>, report: &mut Report) {
     for acts in [case.stops().collect::<Vec<_>>(), case.drains().collect()] {
         let mut seen = BTreeSet::new();
@@ -620,7 +613,6 @@ fn has_own_rule(case: &Case<'_>, setting: &str) -> bool {
         || RATE_SETTINGS.contains(&setting)
 }
 
-/// Returns `true` for every step except those that change settings, and the verification.
 fn is_work(step: &Step) -> bool {
     !matches!(step, Step::SetSetting { .. } | Step::RestoreSetting { .. } | Step::Verify { .. })
 }
@@ -747,7 +739,6 @@ fn check_restore_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that the last step, and no other, is the verification.
 fn check_verify_last(case: &Case<'_>, report: &mut Report) {
     let last = case.plan.steps.len().checked_sub(1);
     for (index, step) in case.steps() {

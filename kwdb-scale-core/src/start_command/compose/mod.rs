@@ -110,7 +110,6 @@ impl Compose {
         self.node("command").and_then(items::command_line).unwrap_or_default()
     }
 
-    /// Returns the words of the start command, without the values of its variables.
     pub(crate) fn written_command(&self) -> Vec<String> {
         split(&self.command_line())
     }
@@ -188,7 +187,6 @@ impl Compose {
         settings
     }
 
-    /// Returns the file with its start command edited.
     pub(crate) fn edit_command(&self, edit: impl Fn(&str) -> String) -> Result<String, String> {
         let script = self.items("command").last().ok_or_else(|| format!("{FILE} has no command"))?;
         self.edit(script, edit)

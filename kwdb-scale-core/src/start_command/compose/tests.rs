@@ -110,7 +110,6 @@ fn command_on_machine(text: &str) -> Vec<String> {
     compose.mapping().command(&compose.command(&Environment::default(), EMPTY_ENV_FILE))
 }
 
-/// Returns the installer's file with `old` replaced by `new`.
 fn edited(old: &str, new: &str) -> String {
     assert!(INSTALLERS.contains(old), "{old}");
     INSTALLERS.replace(old, new)
@@ -334,7 +333,6 @@ proptest! {
     }
 }
 
-/// Returns the installer's file with two more mounts and two more keys.
 fn with_extra_mounts_mem_limit_and_logging() -> String {
     let mounts = "
       - /dev:/dev
@@ -362,7 +360,6 @@ fn one_refusal_names_every_unsupported_setting_once() {
     );
 }
 
-/// Returns the keys of the settings in which `text` differs from the installer's file.
 fn differing_settings(text: &str) -> String {
     let original = Compose::parse(INSTALLERS).settings();
     let settings = Compose::parse(text).settings().into_iter();

@@ -14,7 +14,6 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Characters that end a line in YAML 1.1, which Compose reads, but not in YAML 1.2 or for `sed`.
 const ODD_LINE_BREAKS: [char; 4] = ['\r', '\u{85}', '\u{2028}', '\u{2029}'];
 
-/// Something that is wrong with a line.
 #[derive(Clone)]
 pub(super) struct Fault {
     /// The number of the line, from 1.

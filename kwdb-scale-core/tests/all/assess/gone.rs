@@ -11,7 +11,6 @@ fn scale_in_gone(nodes: &[u32]) -> Goal {
     Goal::ScaleInGone { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
 }
 
-/// Kills a node and makes its host unreachable.
 fn lose_machine(cluster: &mut Cluster, node: u32) {
     cluster.kill(node);
     cluster.hosts.insert(host(node), Fact::unknown("no route to host"));

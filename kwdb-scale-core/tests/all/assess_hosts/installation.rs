@@ -59,7 +59,6 @@ fn refuses_a_new_host_whose_installation_record_is_unreadable() {
     assert_eq!(checks_with(&found, Severity::Refuse), ["host-mode"]);
 }
 
-/// Returns a scene in which every node and host has this release.
 fn scene_of_release(build: &str) -> Scene {
     let mut scene = Scene::five_members();
     scene.cluster.edit_all_nodes(|node| node.build = Some(build.into()));
@@ -69,7 +68,6 @@ fn scene_of_release(build: &str) -> Scene {
     scene
 }
 
-/// Gives the machine an active unit as its owner and root as its login. Returns the unit.
 fn run_by_systemd(machine: &mut Machine) -> &mut Unit {
     machine.owner = Owner::Systemd { unit: UNIT.into() };
     machine.user = Fact::Known("root".into());
@@ -82,7 +80,6 @@ fn scale_out_with_install() -> Goal {
     scale_out(&[NEW_HOST]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember)))
 }
 
-/// Asserts that the check `install` refuses with these words, or does not refuse if there are none.
 #[track_caller]
 fn assert_install_refusal(assessment: &Assessment, words: Option<&str>) {
     let refusal = assessment.refusals().find(|finding| finding.check == "install");

@@ -315,7 +315,6 @@ fn the_start_command_in_the_plan_shows_no_secrets() {
     assert!(!command.contains("hidden"), "{command}");
 }
 
-/// Copies the installer's unit to a host that is configured with these extra flags.
 fn copy_with_extra_flags(flags: &[&str]) -> Result<Recipe, String> {
     let extra_flags = flags.iter().copied().map(String::from).collect();
     copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &KwbaseHost { extra_flags, ..new_host() })

@@ -13,7 +13,6 @@ mod plans;
 const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
 const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
 const ENVIRONMENT: &str = "/etc/kaiwudb/script/kaiwudb_env";
-/// The text of an environment file that sets nothing.
 const NO_VARIABLES: &str = "";
 
 const MIB: u64 = 1 << 20;
@@ -71,7 +70,6 @@ fn copy_of(service: &Service, files: &Files, host: &KwbaseHost) -> Result<Recipe
     recipe(service, files, host, "kaiwudb", &["10.0.0.1:26257".into(), "10.0.0.2:26257".into()], &tools)
 }
 
-/// Returns the recipe from a model with this unit and drop-ins, and this text in its environment file.
 fn copy_units(units: &[&str], environment: &str, files: &Files, host: &KwbaseHost) -> Result<Recipe, String> {
     copy_of(&service(units, environment), files, host)
 }

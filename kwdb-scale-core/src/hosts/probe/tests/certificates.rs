@@ -4,7 +4,6 @@ use super::*;
 
 const SECRET: &str = "KEYMATERIAL";
 
-/// Returns the probe's input for a host whose certificate directory is `certs`.
 fn secure_question(scratch: &Scratch) -> Question {
     Question { certs_dir: Some(scratch.path("certs")), ..scratch.question_with_stores(&["store"]) }
 }

@@ -40,7 +40,6 @@ fn node_cmdline(pid: u32, flags: &[&str]) -> String {
     [&heading, "kwbase", "start", &flags.join("\n")].join("\n")
 }
 
-/// A temporary directory that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {

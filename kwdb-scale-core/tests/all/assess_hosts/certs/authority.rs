@@ -64,7 +64,6 @@ fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
     }
 }
 
-/// Returns the refusals about the CA for a scale-out whose certificates are made by `method`.
 fn refusals_to_make_certificates(ca: AuthorityFacts, method: Certificates) -> Vec<String> {
     let scene = Scene::secure();
     let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));

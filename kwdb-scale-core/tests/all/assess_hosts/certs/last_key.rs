@@ -13,7 +13,6 @@ use super::{
 use crate::assess_hosts::{ACCEPTED, NEW_HOST, Scene, absent, assert_contains_all, assert_refusal};
 use crate::support::{checks_with, host, replace, scale_in};
 
-/// Returns a copy of the key of the cluster's CA.
 fn ca_key() -> CertificateFile {
     ca_key_with_checksum(CA_KEY_DIGIT)
 }
@@ -118,7 +117,6 @@ fn no_copy_counts_if_the_ca_key_of_the_leaving_host_is_unreadable() {
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "it may not be read"]);
 }
 
-/// Returns a secure scene whose configuration says that host 5 has the CA's key.
 fn scene_with_ca_configured_on_host_5() -> Scene {
     let mut scene = Scene::secure();
     scene.cluster.inventory.authority = Some(host(5));

@@ -38,7 +38,6 @@ const SHA256_DIGITS: usize = 64;
 /// The digit that the checksum of the CA's key repeats.
 const CA_KEY_DIGIT: &str = "a";
 
-/// Sets whether the key beside the certificate `name` belongs to it.
 fn set_key_match(dir: &mut CertificateDirectory, name: &str, key: KeyMatch) {
     file_named(dir, name).key = Some(Fact::Known(key));
 }
@@ -68,14 +67,12 @@ fn valid_ca_on_host_1() -> AuthorityFacts {
     }
 }
 
-/// Assesses `request` with these facts about the CA.
 fn assess_with_ca(scene: &Scene, authority: Fact<AuthorityFacts>, request: &Request) -> Assessment {
     let mut observed = scene.observe();
     observed.authority = Some(authority);
     assess(&observed, request, &Policy::default())
 }
 
-/// Returns the refusals of `check`, given these facts about the CA.
 fn refusals_with_ca(
     scene: &Scene,
     authority: Fact<AuthorityFacts>,

@@ -14,7 +14,6 @@ use kwdb_scale_core::rows::{RangeKind, RangeRow};
 use super::{NEW_HOST, Scene};
 use crate::support::{GIB, USER_RANGE, stores_of};
 
-/// Gives a node a time-series directory on a file system of 1000 GiB, of which `used` GiB are in use.
 fn add_ts_disk_using_gib(scene: &mut Scene, node: u32, mount: &str, used: u64) {
     let space =
         Space { source: "/dev/sdb".into(), mount: mount.into(), size: 1000 * GIB, free: (1000 - used) * GIB };
@@ -61,7 +60,6 @@ struct StoreGib {
     used: u64,
 }
 
-/// Sets the disk figures that KWDB reports for a node's store, in GiB.
 fn report_store(scene: &mut Scene, node: u32, gib: StoreGib) {
     let row = scene.cluster.stores.iter_mut().find(|row| row.node_id.0 == node).unwrap();
     row.capacity = Some(gib.capacity << 30);

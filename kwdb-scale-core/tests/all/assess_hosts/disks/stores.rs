@@ -27,7 +27,6 @@ fn stores_of_100_gib_using(used: &[u64]) -> Scene {
     scene
 }
 
-/// Returns the severity of `disk-projected` for a scale-in of node 1.
 fn severity_if_stores_use(gib: &[u64]) -> Option<Severity> {
     severity_of_check(&stores_of_100_gib_using(gib), scale_in(&[1]), "disk-projected")
 }

@@ -16,7 +16,6 @@ use crate::support::{USER_RANGE, first_store, host, replace, scale_in, scale_out
 /// The usage up to which a time-series disk of 1000 GiB may be filled.
 const TS_LIMIT_GIB: u64 = 925;
 
-/// Returns five members with evenly spread time-series data, whose disks of 1000 GiB have `used` GiB in use.
 fn ts_disks_of_1000_gib_using(used: [u64; 5]) -> Scene {
     let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
@@ -294,7 +293,6 @@ fn only_half_of_a_shared_disks_data_moves_if_one_of_its_two_nodes_leaves() {
     assert_eq!(refusal_if_sharing(&on_one_machine, used_gib_by_node), "");
 }
 
-/// Returns five members with `used` GiB on each time-series disk, and an empty new host.
 fn new_host_and_five_using_gib(used: u64) -> Scene {
     let mut scene = ts_disks_of_1000_gib_using([used; 5]);
     add_ts_disk_using_gib(&mut scene, NEW_HOST, "/ts", 0);
