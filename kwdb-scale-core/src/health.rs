@@ -168,7 +168,6 @@ pub(crate) fn lost_stores(obs: &Observation, stores: BTreeSet<StoreId>) -> Vec<S
     stores.into_iter().filter(|store| Some(*store) < newest && obs.node_of_store(*store).is_none()).collect()
 }
 
-/// Tells which stores are live.
 struct StoreLiveness {
     /// For each store that a node reports, `true` if that node is live, or `None` if its liveness is unknown.
     reported: BTreeMap<StoreId, Option<bool>>,
@@ -260,7 +259,6 @@ pub fn stale_status(obs: &Observation, max_age: SignedDuration) -> Vec<(NodeId, 
     stale
 }
 
-/// Returns the members whose liveness record has not expired.
 fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
     live_nodes(obs).filter(|n| n.class == NodeClass::Member)
 }

@@ -56,7 +56,6 @@ impl Holdings {
     }
 }
 
-/// The number of ranges of each kind, and the stores that hold time-series ranges.
 #[derive(Default)]
 struct RangeCensus {
     series: usize,
@@ -65,7 +64,6 @@ struct RangeCensus {
 }
 
 impl RangeCensus {
-    /// Counts the ranges of each kind, and collects the stores that have a time-series replica.
     fn new(ranges: &[RangeRow]) -> Self {
         let mut census = Self::default();
         for range in ranges {
@@ -207,7 +205,6 @@ pub(super) fn sum_if_known(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> 
     Fact::Known(sum)
 }
 
-/// Returns a node's display name.
 pub(super) fn display_name(plan: &Plan, node: &Node) -> String {
     plan.host_of(node.id).map_or_else(|| node.id.to_string(), ToString::to_string)
 }

@@ -17,7 +17,6 @@ use crate::topology::{NodeClass, NodeId, StartMode, StoreId};
 /// The replicas that move in one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Move {
-    /// Number of replicas.
     pub replicas: f64,
     /// Number of time-series replicas among them that cannot be requested.
     pub series: f64,
@@ -68,7 +67,6 @@ pub(super) struct Shares {
     of_replicas: f64,
 }
 
-/// Rounds an estimate to a non-negative integer.
 pub(super) fn round_to_u64(count: f64) -> u64 {
     count.round().max(0.0) as u64
 }
@@ -112,7 +110,6 @@ struct ReplicaCounts {
 }
 
 impl ReplicaCounts {
-    /// Counts the replicas that the plan moves, drops and adds, range by range.
     fn new(plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> Self {
         let leaving_stores: BTreeSet<StoreId> =
             plan.leaving.iter().flat_map(|node| node.stores.iter().copied()).collect();
@@ -317,7 +314,6 @@ impl Moves {
         Move { replicas, series: 0.0, receivers, replicas_per_node: mean_replicas(nodes) }
     }
 
-    /// Returns the number of replicas that all steps copy together.
     pub(super) fn replicas(&self) -> f64 {
         let steps = self.emptied.iter().chain(&self.grown);
         self.spread.replicas + steps.map(|step| step.replicas).sum::<f64>()
@@ -332,7 +328,6 @@ fn remove_nodes(nodes: &mut Vec<(Member, f64)>, batch: &[NodeId]) -> f64 {
         .sum()
 }
 
-/// Returns the members that stay.
 pub(super) fn remaining_members<'a>(obs: &'a Observation, plan: &Plan) -> Vec<&'a Node> {
     obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect()
 }
@@ -380,7 +375,6 @@ fn shares_by_member(
     by_member
 }
 
-/// Divides `part` by `all`. Returns 0 unless `all` is positive.
 fn ratio(part: f64, all: f64) -> f64 {
     if all > 0.0 { part / all } else { 0.0 }
 }

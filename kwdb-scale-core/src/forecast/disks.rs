@@ -166,7 +166,6 @@ impl DataBytes {
     }
 }
 
-/// Estimates the usage of single disks from the totals of a plan.
 struct Estimator<'a> {
     hosts: &'a HostMap<'a>,
     plan: &'a Plan,
@@ -180,7 +179,6 @@ struct Estimator<'a> {
 }
 
 impl Estimator<'_> {
-    /// Returns the usage of the disk of a node that will be the fullest.
     fn node_use(&self, node: &Node, role: Role) -> Result<Option<DiskUse>, String> {
         let mut uses = self.store_uses(node, role)?;
         uses.extend(self.series_disk_use(node, role));

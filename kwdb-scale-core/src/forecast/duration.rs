@@ -193,7 +193,6 @@ fn must_copy_dropped_range_to_new_node(obs: &Observation, plan: &Plan) -> bool {
     !plan.change.add.is_empty() && moving.any(|range| staying.iter().all(|node| node.holds(range)))
 }
 
-/// The parameters from which the duration of each step follows.
 struct Model {
     speed: Speed,
     balance_speed: Speed,

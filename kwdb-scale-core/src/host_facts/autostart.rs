@@ -3,7 +3,6 @@
 use super::{CONTAINER, HostFacts, Owner, RC_LOCAL_CURE, Unit, is_rc_local};
 use crate::fact::Fact;
 
-/// A mechanism that starts a node.
 pub(crate) struct Autostart {
     pub(crate) cause: String,
     pub(crate) cure: String,

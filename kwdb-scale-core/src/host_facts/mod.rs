@@ -194,7 +194,6 @@ impl StoreFacts {
         }
     }
 
-    /// Returns `true` if the directory itself is known to be a mount point.
     pub(crate) fn is_mounted(&self) -> bool {
         self.mounts.known().is_some_and(|all| all.iter().any(|at| same_path(at, &self.path)))
     }
@@ -206,7 +205,6 @@ impl StoreFacts {
         self.mounted_below().find(|at| same_path(at, &directory))
     }
 
-    /// Returns the known mount points below it.
     pub(crate) fn mounted_below(&self) -> impl Iterator<Item = &str> {
         let all = self.mounts.known().into_iter().flatten();
         all.map(String::as_str).filter(|at| !same_path(at, &self.path))
@@ -356,7 +354,6 @@ impl HostFacts {
         is_restarted_by_docker.then(|| format!("run systemctl enable --now {name} on host {}", self.host))
     }
 
-    /// Returns the certificate directory, if it is there and could be read.
     pub(crate) fn certificates(&self) -> Option<&CertificateDirectory> {
         self.machine.as_deref()?.certificates.known()?.as_ref()
     }
@@ -377,7 +374,6 @@ impl HostFacts {
         used.map(|(path, is_used)| (path.clone(), is_used.why_unknown())).collect()
     }
 
-    /// Returns `true` if a path is one of the configured store directories.
     pub(crate) fn has_store(&self, path: &str) -> bool {
         self.stores.iter().any(|s| same_path(&s.path, path))
     }

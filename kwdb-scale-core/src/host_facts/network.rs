@@ -34,7 +34,6 @@ impl LocalNetwork {
         }
     }
 
-    /// Returns `true` if the network has only one address.
     fn is_single_address(self) -> bool {
         self.prefix == if self.ip.is_ipv4() { 32 } else { 128 }
     }

@@ -72,7 +72,6 @@ impl Owner {
         prefix || !matches!(self, Self::Container { .. })
     }
 
-    /// Returns the name of the unit or container.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Self::Quit | Self::Pid => None,
@@ -302,8 +301,6 @@ impl StartLine {
             .then(|| format!("advertises {own}, but the host is configured with {configured}"))
     }
 
-    /// Describes how the `--locality` of this start command differs from the host's configured one, if it
-    /// does.
     fn locality_mismatch(&self, described: &Described) -> Option<String> {
         let configured = described.locality.as_ref()?;
         let flag = match &self.locality {

@@ -45,7 +45,6 @@ impl DirectoryUser {
         self.hold == DirectoryHold::Node
     }
 
-    /// Returns `true` if it is a node that keeps any of its data there.
     pub(crate) fn lives_on_it(&self) -> bool {
         matches!(self.hold, DirectoryHold::Node | DirectoryHold::Data)
     }

@@ -55,7 +55,6 @@ impl LateCalls {
         late
     }
 
-    /// Notes that `call` may still arrive at each of `members`.
     pub(in crate::execute) fn expect(&mut self, call: Call, members: impl IntoIterator<Item = NodeId>) {
         for member in members {
             self.unanswered.insert((call, member), Times::default());
@@ -89,7 +88,6 @@ impl LateCalls {
         });
     }
 
-    /// Returns the members whose `call` is still awaited.
     pub(in crate::execute) fn awaited(&self, call: Call) -> Vec<NodeId> {
         self.unanswered.keys().filter(|(other, _)| *other == call).map(|(_, member)| *member).collect()
     }

@@ -20,7 +20,6 @@ use crate::topology::{Address, Gateway, NodeId};
 /// The queries that a member must answer to be a witness. It answers both from its gossip, without any range.
 pub(in crate::execute) const QUERIES: [Query; 2] = [Query::Liveness, Query::Nodes];
 
-/// The role of a member in a roll call.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::execute) enum Role {
     Witness,
@@ -75,7 +74,6 @@ impl RollCall {
         call
     }
 
-    /// Returns the role of a member, or `None` if it was not asked.
     pub(in crate::execute) fn role(&self, member: NodeId) -> Option<Role> {
         self.roles.get(&member).copied()
     }
@@ -142,7 +140,6 @@ impl RollCall {
     }
 }
 
-/// Returns the asks of a roll call.
 pub(in crate::execute) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway>) -> Vec<(Address, Query)> {
     let mut asks = Vec::new();
     for member in members {

@@ -43,7 +43,6 @@ impl Roster {
         }
     }
 
-    /// Records which nodes are marked, whether each of those is up, and whose decommission is over.
     fn update_marks(&mut self, ledger: &Ledger, obs: &Observation) {
         // A decommission is normally over when the node is empty. But while this operation waits for its
         // nodes to empty, a second operation may be doing the same. So an empty node then counts only if it

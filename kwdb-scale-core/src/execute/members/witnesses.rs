@@ -39,7 +39,6 @@ impl Witnesses {
         self.asked_at = Some(at);
     }
 
-    /// Returns the time at which the last poll was sent.
     pub(in crate::execute) fn asked_at(&self) -> Option<Timestamp> {
         self.asked_at
     }

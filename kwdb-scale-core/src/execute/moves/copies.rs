@@ -25,7 +25,6 @@ struct Copy {
     failures: u32,
 }
 
-/// Copies of the ranges that are left to move.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Copies {
     by_range: BTreeMap<RangeId, Copy>,
@@ -87,7 +86,6 @@ impl Copies {
         }
     }
 
-    /// Returns `true` if a copy was seen that has since finished.
     pub(in crate::execute) fn has_succeeded(&self) -> bool {
         self.has_succeeded
     }
@@ -98,7 +96,6 @@ impl Copies {
         Some((*range, copy.last_to))
     }
 
-    /// Returns the total number of failed copies.
     pub(in crate::execute) fn failures(&self) -> u32 {
         self.by_range.values().map(|copy| copy.failures).sum()
     }
@@ -144,7 +141,6 @@ mod tests {
         Timestamp::from_second(seconds).unwrap()
     }
 
-    /// Returns time-series range 7, with replicas on these stores.
     fn range_on(replicas: &[u32]) -> RangeRow {
         RangeRow {
             range_id: RangeId(7),
@@ -163,7 +159,6 @@ mod tests {
         RangeRow { learners: vec![StoreId(store)], ..range }
     }
 
-    /// Range 7 has replicas on stores 1, 2 and 5, and a learner on store 3 for 100 seconds.
     #[test]
     fn a_lasting_learner_counts_as_progress() {
         let mut copies = Copies::default();

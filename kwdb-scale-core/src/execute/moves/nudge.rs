@@ -26,7 +26,6 @@ const MOST_AT_ONCE: usize = 8;
 /// Time for which a request counts towards the concurrency limit. An older one is only waiting for its
 /// receiver, and causes no load.
 const COUNTS_AS_LOAD_FOR: SignedDuration = SignedDuration::from_secs(2);
-/// Maximum number of unanswered requests.
 const MOST_OPEN: usize = 32;
 /// A query counts as slow if it takes this many times as long as the fastest one, and longer than
 /// [`SLOW_AT_LEAST`].
@@ -45,7 +44,6 @@ const LEASE_SETTLES_AFTER: SignedDuration = SignedDuration::from_millis(700);
 /// Maximum length of a server's error that is kept.
 const MAX_ERROR_CHARS: usize = 300;
 
-/// Schedules the requests of one step.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Nudges {
     /// `true` once small ranges are requested too, not only large ones.
@@ -94,7 +92,6 @@ pub(in crate::execute) struct Moving<'a> {
     pub wanted: &'a dyn Fn(&MoveRow) -> bool,
 }
 
-/// Returns the list of moving ranges, if the poll has read one.
 pub(in crate::execute) fn listed_moves(looked: &Looked) -> Option<&[MoveRow]> {
     looked.replies.iter().find_map(|reply| match &reply.result.as_ref().ok()?.rows {
         Rows::Moves(rows) => Some(rows.as_slice()),
@@ -128,7 +125,6 @@ impl Nudges {
         }
     }
 
-    /// Forgets the listed small ranges that are not among `ranges`.
     pub(in crate::execute) fn keep_only(&mut self, ranges: &[RangeId]) {
         self.small.retain(|(range, _)| ranges.contains(range));
     }
@@ -139,7 +135,6 @@ impl Nudges {
         self.small.is_empty() || self.has_large
     }
 
-    /// Processes the result of a poll, and sends the requests that are due.
     pub(in crate::execute) fn send_due(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let at = sender.at;
         self.record_answers(sender);
@@ -287,7 +282,6 @@ impl Nudges {
         }
     }
 
-    /// Remembers who holds the lease of each large range, and since when.
     fn record_leases(&mut self, at: Timestamp, large: &[&MoveRow]) {
         let before = std::mem::take(&mut self.leases);
         for row in large {
@@ -319,12 +313,10 @@ impl Nudges {
         }
     }
 
-    /// Returns the servers' errors for the ranges that did not move.
     pub(in crate::execute) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
         self.refusals.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
     }
 
-    /// Summarizes the requests, if there were any.
     pub(in crate::execute) fn summary(&self) -> Option<String> {
         let kinds: Vec<String> = self.errors.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
         let of_them = if kinds.is_empty() { String::new() } else { format!(" ({})", kinds.join(", ")) };

@@ -53,7 +53,6 @@ impl Speed {
     }
 }
 
-/// A large range to request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::execute) struct Choice {
     pub range: RangeId,

@@ -48,7 +48,6 @@ struct Open {
     until: Timestamp,
 }
 
-/// The requests of one run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Requests {
     /// Requests to send with the next poll.
@@ -113,7 +112,6 @@ impl Requests {
         }
     }
 
-    /// Adds the due requests and cancellations to a poll, and the query that detects collisions.
     pub(in crate::execute) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
         if let Some(via) = via
             && self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER)
@@ -137,7 +135,6 @@ impl Requests {
         looked.can_nudge && !self.is_off
     }
 
-    /// Keeps a range from being requested before `until`.
     pub(in crate::execute) fn rest(&mut self, range: RangeId, until: Timestamp) {
         self.resting.entry(range).and_modify(|rest| *rest = until.max(*rest)).or_insert(until);
     }
@@ -156,12 +153,10 @@ impl Requests {
         self.open.iter().map(|(range, open)| (*range, open.since))
     }
 
-    /// Returns `true` if the next poll has requests to send or to cancel.
     pub(in crate::execute) fn has_due(&self) -> bool {
         !self.due.is_empty() || !self.lost.is_empty()
     }
 
-    /// Cancels the requests that were not sent yet.
     pub(in crate::execute) fn cancel_unsent(&mut self) {
         for nudge in std::mem::take(&mut self.due) {
             self.open.remove(&nudge.range);
@@ -189,7 +184,6 @@ pub(in crate::execute) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Asks `node` to process `range` now.
     pub(in crate::execute) fn request(&mut self, range: RangeId, node: NodeId, deadline: SignedDuration) {
         let until = later(self.at, deadline.saturating_add(ACT_MARGIN));
         self.requests.open.insert(range, Open { node, since: self.at, until });
@@ -208,7 +202,6 @@ pub(in crate::execute) struct Running {
 }
 
 impl Running {
-    /// Starts and cancels the requests of a poll.
     pub(in crate::execute) fn start(&mut self, ports: &Ports, look: &Look) {
         let Some(queue) = &ports.queue else { return };
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -237,7 +230,6 @@ impl Running {
         if self.has_answers() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Drives all requests until `future` is done.
     pub(in crate::execute) async fn drive_during<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|cx| {

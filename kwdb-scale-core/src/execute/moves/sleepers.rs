@@ -24,7 +24,6 @@ const MAX_TOUCHED: u32 = 2 * MAX_LISTED;
 /// After this many touches, a range is listed anyway. It may only be too far away to answer in time.
 const MOST_TOUCHES: u32 = 4;
 
-/// The ranges that may have no leader.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Sleepers {
     ranges: BTreeMap<RangeId, Sleeper>,
@@ -51,7 +50,6 @@ impl Sleepers {
         self.ranges.contains_key(&range)
     }
 
-    /// Adds the touch that is due to a poll.
     pub(in crate::execute) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: &Address) {
         self.touching.clear();
         if let Some(query) = self.after_failure.take() {
@@ -81,7 +79,6 @@ impl Sleepers {
         }
     }
 
-    /// Processes the touches and the failed lists of a poll.
     pub(in crate::execute) fn record_answers(&mut self, at: Timestamp, looked: &Looked) {
         // If the touch has failed or is not supported, its ranges are left to the lists.
         let touched = self.touching.drain(..).filter_map(|range| self.ranges.remove_entry(&range));

@@ -16,14 +16,12 @@ use crate::rows::{Query, RangeKind, Rows};
 use crate::topology::{NodeId, RangeId, StoreId};
 use crate::util::time::later;
 
-/// Maximum number of unanswered requests.
 const AT_ONCE: usize = 8;
 /// The pause before another lookup of a range that is being copied.
 const LOOKUP_PAUSE: SignedDuration = SignedDuration::from_millis(500);
 /// Maximum age of a lookup. After that the servers may have begun to copy its ranges.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
-/// A range to request.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::execute) struct Wanted {
     pub range: RangeId,
@@ -47,7 +45,6 @@ pub(in crate::execute) struct Urgent {
 }
 
 impl Urgent {
-    /// Adds the lookup of lease holders to a poll.
     pub(in crate::execute) fn add_lookup(&self, via: &Gateway, look: &mut Look) {
         if self.to_list.is_empty() {
             return;
@@ -71,7 +68,6 @@ impl Urgent {
         self.to_list.iter().filter(|(_, kind)| *kind == wanted).map(|(range, _)| *range).collect()
     }
 
-    /// Processes the result of a poll, and sends the requests that are due.
     pub(in crate::execute) fn send_due(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
         if !sender.requests.are_possible(sender.looked) {
             return self.pause();
@@ -153,7 +149,6 @@ impl Urgent {
         self.to_list = unseen.filter_map(|range| Some((*range, wanted.get(range)?.kind))).collect();
     }
 
-    /// Discards the lookups and requests that have not been sent.
     pub(in crate::execute) fn pause(&mut self) {
         self.to_list.clear();
         self.to_ask.clear();

@@ -77,17 +77,14 @@ pub(in crate::execute) struct DrainWatch {
 }
 
 impl DrainWatch {
-    /// Returns `true` if the meta ranges may be scanned again.
     pub(in crate::execute) fn scan_due(&self, at: Timestamp) -> bool {
         self.next_scan.is_none_or(|next| next <= at)
     }
 
-    /// Records a scan, and schedules the next one after `pause`.
     pub(in crate::execute) fn record_scan(&mut self, at: Timestamp, pause: SignedDuration) {
         self.next_scan = at.checked_add(pause).ok();
     }
 
-    /// Returns the earliest time of the next scan.
     pub(in crate::execute) fn next_scan(&self) -> Option<Timestamp> {
         self.next_scan
     }
@@ -186,7 +183,6 @@ impl DrainWatch {
         has_changed.then_some(self.most_bytes)
     }
 
-    /// Estimates the time that the remaining bytes take.
     fn time_for_bytes(&self) -> Option<SignedDuration> {
         let (start, before) = self.bytes.front()?;
         let (end, left) = self.bytes.back()?;
@@ -210,7 +206,6 @@ impl DrainWatch {
         self.lowest.map(|(_, since)| self.copies.last_good().map_or(since, |copied| copied.max(since)))
     }
 
-    /// Returns the time since the last progress.
     pub(in crate::execute) fn idle(&self, at: Timestamp) -> SignedDuration {
         self.moved_at().map_or(SignedDuration::ZERO, |since| at.duration_since(since))
     }
@@ -256,7 +251,6 @@ mod tests {
         }
     }
 
-    /// `add` returns the number of samples so far.
     #[test]
     fn sample_that_follows_the_last_too_soon_is_not_counted() {
         let spacing = SignedDuration::from_secs(5);

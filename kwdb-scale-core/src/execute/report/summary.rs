@@ -107,7 +107,6 @@ impl Ledger {
         }
     }
 
-    /// Returns `true` if the node's mark has had no answer, or its recommission was requested.
     fn is_mark_in_doubt(&self, node: NodeId) -> bool {
         let is_being_cleared =
             |act: &Act| matches!(act, Act::Recommission { nodes } if nodes.contains(&node));
@@ -115,7 +114,6 @@ impl Ledger {
         self.withdrawn.contains(&node) || self.begun.iter().any(is_being_cleared) || is_being_set
     }
 
-    /// Describes the `leaving` hooks of the nodes that were not told to stop.
     fn describe_leaving_hooks(&self) -> impl Iterator<Item = String> {
         let runs =
             self.hooks.iter().filter(|run| run.hook == Hook::Leaving && !self.stopped.contains(&run.node));

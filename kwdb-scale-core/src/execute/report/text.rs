@@ -86,7 +86,6 @@ pub(in crate::execute) fn describe_action(act: &Act) -> String {
     }
 }
 
-/// Describes the number of replicas left, the rate and the estimated time.
 fn describe_replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) -> String {
     if of == 0 {
         // The operation was resumed after the last replica had moved.
@@ -107,7 +106,6 @@ fn describe_replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDura
     text
 }
 
-/// Describes an event in one line.
 fn describe_progress(progress: &Progress) -> String {
     match progress {
         Progress::StepStarted { step, of, what } => format!("[{step}/{of}] {what}"),

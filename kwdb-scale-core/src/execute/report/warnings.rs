@@ -25,7 +25,6 @@ pub(in crate::execute) fn stream_gaps(ledger: &Ledger) -> Vec<Warning> {
     ledger.stream_gaps.iter().map(|gap| Warning::new(WarningKind::StreamGap, gap.to_string())).collect()
 }
 
-/// Returns a warning if a stop for `reason` takes the place of a requested pause.
 pub(in crate::execute) fn missed_pause(state: &State, reason: StopReason) -> Option<Warning> {
     let is_requested = state.ending.pause_time().is_some() || state.ending.is_pausing();
     if !is_requested || reason == StopReason::Suspended || reason.is_final() || state.ledger.is_outdated {

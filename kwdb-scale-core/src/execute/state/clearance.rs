@@ -23,7 +23,6 @@ impl Clearance {
         self.is_rechecked = false;
     }
 
-    /// Notes that the checks have passed for a cluster with these members.
     pub(in crate::execute) fn pass_with(&mut self, members: BTreeSet<NodeId>) {
         self.members = Some(members);
     }

@@ -59,7 +59,6 @@ impl HookQueue {
         self.interrupted.front().copied()
     }
 
-    /// Notes that the first interrupted hook has been started again, or skipped.
     pub(in crate::execute) fn note_repeated(&mut self) {
         self.interrupted.pop_front();
     }

@@ -261,7 +261,6 @@ impl State {
         &self.ledger.plan.policy
     }
 
-    /// Returns all members that can serve as gateways.
     pub(super) fn members(&self) -> Vec<&Gateway> {
         self.roster.gateways(&self.ledger)
     }
@@ -280,7 +279,6 @@ impl State {
         list
     }
 
-    /// Returns every gateway that has not failed recently.
     pub(super) fn gateways_past_backoff(&self, at: Timestamp) -> impl Iterator<Item = &Gateway> {
         self.members().into_iter().filter(move |gateway| self.witnesses.is_past_backoff(gateway, at))
     }

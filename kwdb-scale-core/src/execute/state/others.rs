@@ -40,7 +40,6 @@ impl OtherOperations {
         self.ceded.extend(names);
     }
 
-    /// Returns `true` if an undo must leave this setting to a newer operation.
     pub(in crate::execute) fn is_setting_ceded(&self, name: &str) -> bool {
         self.ceded.contains(name)
     }

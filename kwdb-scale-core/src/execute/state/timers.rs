@@ -5,7 +5,6 @@ use jiff::{SignedDuration, Timestamp};
 use crate::topology::Gateway;
 use crate::util::time::later;
 
-/// Measures how long a step has lasted, has been blocked, and has failed to act.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Timers {
     entered: Option<Timestamp>,

@@ -21,7 +21,6 @@ use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 /// How long ranges that drop replicas wait for another operation to recommission its nodes.
 const RIVAL_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
 
-/// The state of the current step.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) enum Work {
     #[default]
@@ -259,9 +258,7 @@ pub(in crate::execute) struct Errands {
 /// Marks that another operation or a person has set. See `steps::marks::rivals`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Rivals {
-    /// Time when they were first seen.
     pub since: Option<Timestamp>,
-    /// Time when they were last seen.
     pub last: Option<Timestamp>,
     /// They appeared too long after ours to come from an operation that checked for marks before setting its
     /// own.

@@ -225,7 +225,6 @@ fn append_series_counts(ctx: &Ctx<'_>, note: String) -> String {
     format!("{note}; {held}")
 }
 
-/// Counts those of `ranges` that a node holds.
 fn count_held(ctx: &Ctx<'_>, node: NodeId, ranges: &[&RangeRow]) -> u64 {
     let Some(node) = ctx.obs.nodes.get(&node) else { return 0 };
     ranges.iter().filter(|range| node.holds(range)).count() as u64
@@ -450,7 +449,6 @@ fn is_near(ranges: impl Iterator<Item = u64> + Clone, threshold: f64) -> bool {
     are_near_mean(ranges, 2.0 * threshold, 2.0 * RANGE_TOLERANCE, f64::floor)
 }
 
-/// Returns the sum of the distances of all values from the mean.
 #[allow(clippy::cast_precision_loss)]
 fn unevenness(values: impl Iterator<Item = u64> + Clone) -> f64 {
     let mean = mean(values.clone());

@@ -348,7 +348,6 @@ fn describe_if_unhealthy(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
     }
 }
 
-/// Warns of each of the `nodes` that was declared gone, but that a member sees live again.
 fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let back: BTreeSet<NodeId> = seen_alive(ctx.obs, nodes).into_iter().map(|(id, _)| id).collect();
     for id in back {

@@ -21,7 +21,6 @@ use crate::topology::HostName;
 /// the script is still running.
 const JOIN_CLEANUP: SignedDuration = SignedDuration::from_secs(20);
 
-/// Builds the port's request for a certificate installation.
 pub(in crate::execute) fn job(state: &State, at: Timestamp, certification: &Certification) -> CertifyHost {
     request_from_ledger(&state.ledger, at, certification)
 }
@@ -264,7 +263,6 @@ fn await_join_cleanup(ctx: &Ctx<'_>, host: &HostName, joining: Option<&Fact<Stri
     }
 }
 
-/// Returns the certificates to inspect in an undo.
 pub(super) fn inspections_for_undo(state: &State, at: Timestamp) -> Vec<CertifyHost> {
     certifications_to_undo(state).map(|certification| job(state, at, certification)).collect()
 }

@@ -146,7 +146,6 @@ pub(super) fn difference_from_consent(
     None
 }
 
-/// Returns a wait or a stop unless the nodes are proven to be removed.
 fn block_unless_removed(
     ctx: &mut Ctx<'_>,
     host: &HostName,

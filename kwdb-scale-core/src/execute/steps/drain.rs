@@ -17,8 +17,7 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp, node: NodeId
     build_precondition_poll(state, gate, at, &[node])
 }
 
-/// Drains an empty node, and waits until the members see that. A drain cannot be undone, so it has the same
-/// conditions as a stop.
+/// A drain cannot be undone, so it has the same conditions as a stop.
 pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let needed = ctx.state.views_needed();
     let name = name(&ctx.state.ledger, node);

@@ -26,7 +26,6 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
     }
 }
 
-/// Returns the warning for a unit that could not be enabled.
 pub(in crate::execute) fn warning(ledger: &Ledger, host: &HostName) -> Warning {
     let text = format!("the node on {host} will not start at boot; run systemctl enable for its unit there");
     Warning::new(WarningKind::StartAtBoot, text).with_node(ledger.joined.get(host).copied())

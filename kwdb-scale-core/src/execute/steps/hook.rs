@@ -198,14 +198,12 @@ pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Opti
     })
 }
 
-/// Returns `true` unless the hook has succeeded, was started by this step, or is running.
 fn has_yet_to_start(state: &State, hook: Hook, node: NodeId) -> bool {
     !has_succeeded(&state.ledger, hook, node)
         && !state.hooks.was_started_in_stage((hook, node))
         && !state.hooks.is_queued((hook, node))
 }
 
-/// Returns a warning if this run of a hook has failed.
 pub(in crate::execute) fn failure_warning(ledger: &Ledger, run: &HookRun) -> Option<Warning> {
     let error = run.result.as_ref()?.as_ref().err()?;
     let cure =

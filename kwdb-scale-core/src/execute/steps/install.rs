@@ -14,8 +14,7 @@ fn attempt(ctx: &Ctx<'_>, host: &HostName, action: InstallAction) -> Verdict {
     verdict::attempt(ctx, Act::Install { host: host.clone(), action }, &format!("'{action}' on host {host}"))
 }
 
-/// Performs the next action of the installation. A resumed step starts again with the first action, but does
-/// not copy complete files twice.
+/// A resumed step starts again with the first action, but does not copy complete files twice.
 pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installation) -> Verdict {
     let next = match &ctx.state.ledger.last {
         Some((Act::Install { action, .. }, ActResult::Done(_))) => {
@@ -50,7 +49,6 @@ pub(super) fn checks(ledger: &Ledger, host: &HostName) -> Option<Checks> {
     Some(Checks::new(When::Installed, request))
 }
 
-/// Returns a stop if a check refuses a host that the operation has installed.
 pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
     let plan = ctx.plan();
     let findings = ctx.assess(&checks(&ctx.state.ledger, host)?).findings;
@@ -76,7 +74,6 @@ pub(super) fn remove_unused(ctx: &Ctx<'_>) -> Option<Verdict> {
     Some(attempt(ctx, host, InstallAction::Remove))
 }
 
-/// Reports for each installation whether the undo removed or kept it.
 pub(super) fn summary(state: &State) -> impl Iterator<Item = String> {
     let ledger = &state.ledger;
     // `removal` is the report of the removal, or `None` if the installation is still there.

@@ -50,7 +50,6 @@ pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     look
 }
 
-/// Returns the questions for the next poll. The module of the current stage or step builds them.
 fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.current_step(), &state.work) {
         (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(state), at),

@@ -256,7 +256,6 @@ fn count_then_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str)
     }
 }
 
-/// Returns the operation's last action and its result, if that was a count or a stop of `node`.
 fn last_count_or_stop(ctx: &Ctx<'_>, node: NodeId) -> Option<(Act, ActResult)> {
     ctx.state.ledger.last.clone().filter(|(act, _)| match act {
         Act::Stop { node: stopped } => *stopped == node,
@@ -338,7 +337,6 @@ fn accept_loss(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     ))
 }
 
-/// Returns the verdict that stops the operation because a node that it had stopped is running again.
 fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     Verdict::stop_with(
@@ -369,7 +367,6 @@ fn stop_node_if_safe(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
     Verdict::Act(Act::Stop { node })
 }
 
-/// Checks the preconditions, and then asks the server for the final replica count.
 fn request_final_count(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
     if let Some(verdict) = check_preconditions(ctx, gate, node) {
         return verdict;

@@ -22,7 +22,6 @@ use crate::certificate::Certificate;
 pub const FILE_MAX: usize = 64 << 10;
 /// Maximum size of a compressed archive, in bytes.
 pub const PACKED_MAX: usize = 1 << 20;
-/// Maximum number of files.
 const FILES_MAX: usize = 64;
 
 /// The reason why an archive is rejected.

@@ -36,7 +36,6 @@ const MAX_NAMED_ENTRIES: usize = 5;
 /// The state of the archive on a host.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) enum ArchiveState {
-    /// There is no such file.
     #[default]
     Absent,
     /// It could not be inspected.
@@ -92,7 +91,6 @@ impl ArchiveState {
     }
 }
 
-/// Names the first entries of a listing, for an error message.
 fn describe_entries(entries: &[&str]) -> String {
     if entries.is_empty() {
         return "tar finds nothing in it".to_owned();

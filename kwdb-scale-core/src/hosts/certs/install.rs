@@ -38,7 +38,6 @@ fn seek_script() -> String {
     [COMMON, &found::shell_function(), include_str!("seek.sh")].concat()
 }
 
-/// The contents of a certificate directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct DirectoryContents {
     pub(crate) state: CertificateState,
@@ -95,7 +94,6 @@ impl DirectoryContents {
         })
     }
 
-    /// Returns `true` if the directory has a file with this name.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.files.iter().any(|(n, _)| n == name)
     }
@@ -118,7 +116,6 @@ impl DirectoryContents {
         Some(format!("{name} is accessible to users other than its owner ({mode}), so kwbase rejects it"))
     }
 
-    /// Returns the certificate in `ca.crt`, if it can be parsed.
     pub(crate) fn authority(&self) -> Option<Certificate> {
         Certificate::from_pem(self.ca.as_deref()?).ok()
     }
@@ -155,7 +152,6 @@ pub(crate) struct Staged {
     pub(crate) mismatches: Vec<String>,
 }
 
-/// A certificate directory on a host.
 #[derive(Debug)]
 pub(crate) struct CertificateDirectory<'a, H: HostTransport + ?Sized> {
     pub(crate) transport: &'a Arc<H>,
@@ -349,7 +345,6 @@ pub async fn put_archive<H: HostTransport + ?Sized>(
 /// The state of the file that [`put_archive`] writes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct FoundArchive {
-    /// `true` if the path exists.
     pub(crate) exists: bool,
     /// The reasons why `deploy.sh join` could not use it, or would issue certificates of another CA.
     pub(crate) faults: Vec<String>,

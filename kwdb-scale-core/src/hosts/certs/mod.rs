@@ -310,7 +310,6 @@ fn is_wildcard_address(name: &str) -> bool {
     name.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
-/// Removes the brackets of an IPv6 address.
 fn strip_brackets(name: String) -> String {
     name.trim_start_matches('[').trim_end_matches(']').to_owned()
 }
@@ -333,7 +332,6 @@ pub fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Validates the names and the tag of an order.
 fn check_order(order: &IssueOrder) -> Result<(), PortError> {
     let config = |why: String| PortError::new(PortErrorKind::Config, why);
     check_tag(&order.tag)?;

@@ -152,7 +152,6 @@ pub(super) fn complete_stdout(
     Ok(output.stdout)
 }
 
-/// Returns the contents of a file in a reply.
 pub(super) fn file_in_reply<'a>(reply: &Reply<'a>, name: &str) -> Option<&'a str> {
     reply.all('F').find_map(|file| file.strip_prefix(name)?.strip_prefix(':'))
 }
@@ -162,7 +161,6 @@ pub(super) fn leftover_paths(host: &KwbaseHost, reply: &Reply<'_>) -> Vec<String
     reply.all('L').map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect()
 }
 
-/// Returns the `ca.crt` in a reply, or the reason why it cannot be used.
 fn parse_ca_certificate(reply: &Reply<'_>) -> Result<Certificate, String> {
     let pem = file_in_reply(reply, "ca.crt")
         .ok_or("the file does not exist, or the user that runs commands there cannot read it (sudo)")?;
@@ -173,7 +171,6 @@ fn parse_ca_certificate(reply: &Reply<'_>) -> Result<Certificate, String> {
     Ok(certificate)
 }
 
-/// Returns the archive in a reply, or the reason why it cannot be used.
 fn decode_archive(reply: &Reply<'_>, ca_fingerprint: &str) -> Result<Archive, String> {
     const ARCHIVE_TAG: char = 'A';
     let base64: String = reply.first(ARCHIVE_TAG).unwrap_or_default().split_whitespace().collect();

@@ -221,7 +221,6 @@ pub struct HostError {
 }
 
 impl HostError {
-    /// Returns the error for two hosts with the same name.
     pub(crate) fn twice(host: HostName) -> Self {
         Self {
             host,
@@ -380,7 +379,6 @@ impl KwbaseHost {
         self.brpc_addr.clone().unwrap_or_else(|| Address::new(BRPC_ADDR))
     }
 
-    /// Returns `true` if a start command names one of this host's stores.
     pub(crate) fn has_store_of(&self, arguments: &Arguments) -> bool {
         arguments.stores().any(|path| self.stores.iter().any(|own| same_path(&own.path, path)))
     }

@@ -387,7 +387,6 @@ impl KwbaseHost {
         }
     }
 
-    /// Builds a command that connects to the node at `to`.
     fn client_command(
         &self,
         name: &'static str,

@@ -227,7 +227,6 @@ impl KwbaseHost {
         Ok(())
     }
 
-    /// Checks that a value is not empty and has no control character.
     fn check_text(&self, field: &str, text: &str) -> Result<(), HostError> {
         if text.is_empty() {
             return self.reject(field, "is empty", "leave it out or give a value");
@@ -253,7 +252,6 @@ impl KwbaseHost {
         Ok(())
     }
 
-    /// Checks that a path can be the directory of a store.
     fn check_store_path(&self, field: &str, text: &str) -> Result<(), HostError> {
         self.check_path(field, text)?;
         if text.contains(',') {
@@ -266,7 +264,6 @@ impl KwbaseHost {
         Ok(())
     }
 
-    /// Returns the error for a fault in one of this host's fields.
     fn reject(&self, field: &str, reason: &str, cure: &str) -> Result<(), HostError> {
         Err(HostError {
             host: self.name.clone(),

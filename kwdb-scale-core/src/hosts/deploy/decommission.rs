@@ -138,7 +138,6 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         Ok(hosts)
     }
 
-    /// Returns both configurations of a node's host, if that uses `deploy.sh`.
     fn deploy_host_of(&self, node: &StatusRow) -> Option<(&DeployHost, &KwbaseHost)> {
         let host = self.kwbase.host_at(node.address.as_ref()?)?;
         let deploy = self.hosts.get(&host.name)?;

@@ -50,12 +50,10 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         }
     }
 
-    /// Returns the paths that an interrupted join left on a host, each with the host's name.
     pub(super) async fn find_join_leftovers(&self, host: &DeployHost) -> Result<Vec<String>, PortError> {
         self.run_leftovers_script(host, "look").await
     }
 
-    /// Cleans up what an interrupted join left on a host.
     pub(super) async fn clean_join_leftovers(&self, host: &DeployHost) -> Result<(), PortError> {
         self.run_leftovers_script(host, "take-back").await.map(drop)
     }
@@ -161,7 +159,6 @@ fn own_status_command(kwbase: &KwbaseHost, mode: &Mode) -> Result<CommandLine, C
     }
 }
 
-/// Explains why a join failed, in one or more lines.
 fn explain_failed_join(end: CommandEnd, text: &str) -> String {
     const QUOTED_LOG_LINES: usize = 12;
 
@@ -251,7 +248,6 @@ impl<'a> JoinOutput<'a> {
     }
 }
 
-/// Returns the last lines that are not blank, joined into one.
 fn last_output(lines: &[&str]) -> String {
     last_lines(&lines.join("\n"), 3).replace('\n', "; ")
 }

@@ -223,7 +223,6 @@ fn missing_archive_cure(why: &str) -> &'static str {
     if absent { "; put kaiwudb_certs.tar.gz with ca.crt and ca.key there" } else { "" }
 }
 
-/// Classifies an error message of the script.
 fn classify_error(command: ScriptCommand, text: &str) -> DeployError {
     if text.contains("does not exist. Please install KaiwuDB first") {
         DeployError::NotInstalled

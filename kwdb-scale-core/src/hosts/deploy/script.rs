@@ -52,7 +52,6 @@ pub(super) async fn take_output(
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Returns the file that receives the output of a run of the script.
 pub(super) fn output_file(deploy: &DeployHost, command: ScriptCommand) -> String {
     format!("{}/kwdb-scale.{}.out", deploy.install_dir.trim_end_matches('/'), command.word())
 }

@@ -24,7 +24,6 @@ const READ_AS_BASE64: &str = r#"dd if="$1" iflag=nofollow,skip_bytes,count_bytes
 /// The suffix that `target.sh` gives to a file until it is complete.
 const PARTIAL_SUFFIX: &str = ".kwdb-scale-part";
 
-/// A copy from `model` to `host`.
 pub(super) struct Transfer<'a, H: ?Sized> {
     pub(super) model: &'a Remote<'a, H>,
     pub(super) host: &'a Remote<'a, H>,
@@ -134,7 +133,6 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         self.discard_archive(container).await
     }
 
-    /// Removes the archive on the model.
     pub(super) async fn discard_archive(&self, container: &NewContainer) -> Result<(), PortError> {
         self.model.run_model_script(&["discard", &self.archive_path(container)]).await.map(drop)
     }

@@ -100,7 +100,6 @@ fn is_series_data_tiny(ctx: &Ctx<'_>) -> bool {
     bytes.is_some_and(|bytes| bytes < TINY_BYTES)
 }
 
-/// Returns `true` if a new node has received a time-series range.
 fn has_moved_series(ctx: &Ctx<'_>) -> bool {
     let ranges = ctx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
     let mut new_nodes = ctx.state.ledger.joined.values().filter_map(|node| ctx.obs.nodes.get(node));

@@ -48,7 +48,6 @@ pub(in crate::execute) fn is_scan_due(work: &Balancing, at: Timestamp) -> bool {
     work.rounds.is_on && work.moves.watch.scan_due(at)
 }
 
-/// Adds the queries that requests depend on to a poll.
 pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Timestamp, look: &mut Look) {
     let gateways = state.gateways(at);
     if let Some(via) = gateways.first()
@@ -59,7 +58,6 @@ pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Times
     work.moves.query_lease_holders(at, &gateways, &state.sleepers, Vec::new(), look);
 }
 
-/// Processes the result of a poll, and sends the requests that are due.
 pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
     let Balancing { moves, rounds, .. } = work;
     for (range, _) in &ctx.looked.nudged {

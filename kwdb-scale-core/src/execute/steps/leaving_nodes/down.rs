@@ -18,7 +18,6 @@ const LEAST_EXPIRY: SignedDuration = SignedDuration::from_millis(7_500);
 /// Allowance for clock differences between members.
 const CLOCK_MARGIN: SignedDuration = SignedDuration::from_millis(50);
 
-/// Returns the number of members that report the node's liveness as expired.
 pub(in crate::execute) fn count_expired_views(ctx: &Ctx<'_>, node: NodeId) -> usize {
     let views = gateway_views(ctx.looked);
     let rows = views.iter().filter_map(|view| view.liveness_of(node));
@@ -78,7 +77,6 @@ pub(in crate::execute) fn reset_before_stop(ctx: &mut Ctx<'_>, node: NodeId) {
     *ctx.state.stops.track(node) = Down { started_at, ..Down::default() };
 }
 
-/// Returns `true` if the node's stop command succeeded in this run.
 pub(in crate::execute) fn was_told_to_stop(ctx: &Ctx<'_>, node: NodeId) -> bool {
     ctx.state.stops.tracked(node).is_some_and(|down| down.is_told)
 }

@@ -23,7 +23,6 @@ use crate::rows::Query;
 use crate::topology::{NodeId, StoreId};
 use crate::util::time::later;
 
-/// The replica counts of one poll.
 pub(in crate::execute) struct Counts {
     /// `false` if no count was due.
     pub(in crate::execute) was_asked: bool,
@@ -31,7 +30,6 @@ pub(in crate::execute) struct Counts {
     answers: Vec<(u64, Timestamp)>,
 }
 
-/// The result of one poll.
 pub(in crate::execute) enum Count {
     /// No count was due.
     Skipped,
@@ -43,7 +41,6 @@ pub(in crate::execute) enum Count {
     Zero(Timestamp),
 }
 
-/// Returns the stores that the nodes had when the plan was made.
 pub(in crate::execute) fn planned_stores(plan: &Plan, nodes: &[NodeId]) -> BTreeSet<StoreId> {
     nodes.iter().filter_map(|n| plan.leaving(*n)).flat_map(|l| l.stores.iter().copied()).collect()
 }

@@ -36,7 +36,6 @@ use crate::warning::{Warning, WarningKind};
 /// replicate queues have dropped their replicas by then.
 const FREQUENT_COUNTS_FOR: SignedDuration = SignedDuration::from_mins(1);
 
-/// Adds what the guard needs to a poll.
 pub(in crate::execute) fn add_queries(state: &State, errands: &Errands, at: Timestamp, look: &mut Look) {
     if state.guard == Phase::Over {
         return;
@@ -425,7 +424,6 @@ fn troubled_members(ctx: &Ctx<'_>, is_wanted: fn(Trouble) -> bool) -> Vec<NodeId
     Vec::from_iter(BTreeSet::from_iter(members))
 }
 
-/// Describes the remaining members that are down, or else those that are draining.
 fn describe_troubles(ctx: &Ctx<'_>) -> String {
     let down = down_members(ctx);
     if !down.is_empty() {
@@ -436,7 +434,6 @@ fn describe_troubles(ctx: &Ctx<'_>) -> String {
     format!("{} {} draining", names(&ctx.state.ledger, &draining), verb(&draining, "is", "are"))
 }
 
-/// Tells the caller once why a requested stop has to wait for the ranges that are dropping replicas.
 fn explain_delayed_stop(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     if ctx.state.ending.halt.is_none() || !ctx.state.guard.is_dropping() || errands.is_explained {
         return;

@@ -18,7 +18,6 @@ use crate::topology::{Address, HostName};
 use crate::version::Capabilities;
 use crate::warning::{Warning, WarningKind};
 
-/// Adds the connections from the members' hosts to a poll, until they are proven.
 pub(in crate::execute) fn add_connection_tests(
     state: &State,
     work: &Joining,

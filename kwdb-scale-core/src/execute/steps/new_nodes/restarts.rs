@@ -12,7 +12,6 @@ use crate::warning::{Warning, WarningKind};
 /// The number of the policy's action deadlines for which a node must stay up after a restart.
 const PROBATION_IN_ACT_DEADLINES: i32 = 4;
 
-/// Warns of each new node that has restarted since the last poll.
 pub(in crate::execute) fn watch(ctx: &mut Ctx<'_>) {
     for node in ctx.obs.nodes.values().filter(|node| node.decommissioning == Fact::Known(false)) {
         let Fact::Known(started_at) = node.started_at else { continue };

@@ -52,7 +52,6 @@ pub(in crate::execute) fn checks(state: &State) -> Checks {
     Checks { when: When::Start, request, stopped: cleared.copied().collect(), rows }
 }
 
-/// Returns a poll that reads the whole cluster for `checks`.
 pub(in crate::execute) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
     let first = [full_survey(), Details::QUERIES.into()].concat();
     let mut look = crate::execute::steps::vocabulary::view::poll_gateways(state, at, &first, &view_survey());
@@ -165,7 +164,6 @@ fn is_marked_since(plan: &Plan, obs: &Observation) -> bool {
     obs.nodes.values().any(|node| node.decommissioning == Fact::Known(true) && was_member(&node.id))
 }
 
-/// Returns the leaving nodes that have restarted since the plan was made.
 fn drift_from_restarts(plan: &Plan, obs: &Observation) -> Vec<Drift> {
     plan.leaving
         .iter()

@@ -69,7 +69,6 @@ pub(super) fn stop_if_refused(ctx: &Ctx<'_>, assessment: &Assessment) -> Option<
     Some(Verdict::Stop(stop(ctx.state, &refusal.message, refusal.evidence.clone(), advice)))
 }
 
-/// Returns the stop of a run whose comparison has taken a member down.
 pub(in crate::execute) fn stop_for_crash(state: &State, comparison: &Comparison) -> Option<Stopped> {
     let crash = comparison.crashes.first()?;
     let evidence = comparison.crashes.iter().skip(1).map(Crash::describe).collect();

@@ -178,7 +178,6 @@ pub(in crate::execute) fn clear_marks(ctx: &mut Ctx<'_>, nodes: Vec<NodeId>) -> 
     verdict::attempt(ctx, Act::Recommission { nodes }, &format!("recommissioning {list}"))
 }
 
-/// Returns a wait while a mark of the recommissioned `nodes` may still arrive.
 pub(in crate::execute) fn await_late_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     if nodes.is_empty() { None } else { arrivals::await_arrival(ctx, Call::Mark, nodes) }
 }
@@ -352,7 +351,6 @@ fn repeat_stop_for_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]
     None
 }
 
-/// Returns a warning for each node whose unit or container could not be stopped and may restart it.
 fn describe_failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
     let line = |(node, why): (&NodeId, &String)| {
         let host = stop::owner_host(ctx, *node).map_or_else(String::new, ToString::to_string);
@@ -463,7 +461,6 @@ pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     lines
 }
 
-/// Adds `lines` to the undo's report about the nodes that stay marked.
 fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
     let ledger = &state.ledger;
     if let Work::Undo(Undoing { removed: Some(nodes), .. }) = &state.work {
@@ -503,8 +500,6 @@ fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
     }
 }
 
-/// Adds a line for each host that says what the undo has done with its certificates, or with the CA's
-/// archive.
 fn report_certificates(state: &State, lines: &mut Vec<String>) {
     let archives: BTreeSet<&HostName> = state.ledger.left_archives().map(|c| &c.host).collect();
     let is_reachable = |job: &&Certification| !state.is_host_gone(&job.host);
@@ -527,8 +522,6 @@ fn report_certificates(state: &State, lines: &mut Vec<String>) {
     }
 }
 
-/// Adds `lines` to the undo's report: what has become of the temporary settings, and which settings stay
-/// because the user asked for them.
 fn report_settings(state: &State, lines: &mut Vec<String>) {
     let temporary = state.ledger.temporary_settings();
     if let Work::Undo(work) = &state.work {

@@ -8,7 +8,6 @@ pub(in crate::execute) fn host(ledger: &Ledger, node: NodeId) -> Option<&HostNam
     joined.or_else(|| ledger.plan.host_of(node))
 }
 
-/// Returns the address of a node that the operation removes or has added.
 pub(in crate::execute) fn address(ledger: &Ledger, node: NodeId) -> Option<&Address> {
     if let Some(leaving) = ledger.plan.leaving(node) {
         return Some(&leaving.address);
@@ -33,7 +32,6 @@ pub(in crate::execute) fn names<'a>(ledger: &Ledger, nodes: impl IntoIterator<It
     nodes.into_iter().map(|node| name(ledger, *node)).collect::<Vec<_>>().join(", ")
 }
 
-/// Chooses the singular or the plural of a verb by the number of nodes.
 pub(in crate::execute) fn verb<'a>(nodes: &[NodeId], one: &'a str, many: &'a str) -> &'a str {
     if nodes.len() == 1 { one } else { many }
 }

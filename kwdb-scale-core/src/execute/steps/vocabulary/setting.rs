@@ -12,7 +12,6 @@ pub(in crate::execute) fn build_poll(state: &State, at: Timestamp, name: &str) -
     poll_gateways(state, at, &queries(vec![name.to_owned()]), &[])
 }
 
-/// Returns the queries that changing these settings needs.
 pub(in crate::execute) fn queries(names: Vec<String>) -> [Query; 2] {
     [Query::Settings(names.clone()), Query::StoredSettings(names)]
 }
@@ -23,7 +22,6 @@ pub(in crate::execute) fn current_value(ctx: &Ctx<'_>, name: &str) -> Option<Opt
     gateway_views(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
 }
 
-/// Returns `None` for [`Verdict::Done`], and any other verdict unchanged.
 pub(in crate::execute) fn unless_done(verdict: Verdict) -> Option<Verdict> {
     Some(verdict).filter(|verdict| !matches!(verdict, Verdict::Done(_)))
 }

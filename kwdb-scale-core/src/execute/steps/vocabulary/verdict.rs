@@ -26,7 +26,6 @@ pub(in crate::execute) const TRIES: u32 = 3;
 const FIRST_PAUSE: SignedDuration = SignedDuration::from_secs(2);
 const DOUBLINGS: u32 = 4;
 
-/// A step's decision on what to do next.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::execute) enum Verdict {
     /// Poll again immediately, usually with more queries.
@@ -38,7 +37,6 @@ pub(in crate::execute) enum Verdict {
     /// Return to the preflight, because nothing has been changed yet and these problems prevent the first
     /// action.
     Unfit(Vec<String>),
-    /// Perform an action.
     Act(Act),
     /// Start a hook, and poll again.
     StartHook(Hook, NodeId),
@@ -48,7 +46,6 @@ pub(in crate::execute) enum Verdict {
     Yield(Vec<NodeId>),
     /// The step is complete. Contains the evidence.
     Done(String),
-    /// Stop the operation.
     Stop(Stopped),
 }
 
@@ -87,7 +84,6 @@ impl Ctx<'_> {
         self.state.ledger.plan.clone()
     }
 
-    /// Returns the details that this poll has read.
     pub(in crate::execute) fn details(&self) -> Details {
         Details::build(self.obs, &self.looked.replies)
     }
@@ -167,7 +163,6 @@ impl Ctx<'_> {
         }
     }
 
-    /// Schedules the next poll for `at` or sooner.
     pub(in crate::execute) fn wake(&mut self, at: Timestamp) {
         self.state.schedule.wake_no_later_than(at);
     }
@@ -230,7 +225,6 @@ pub(in crate::execute) fn usual_patience(ctx: &Ctx<'_>) -> SignedDuration {
     ctx.state.policy().act_deadline.saturating_mul(4)
 }
 
-/// Returns the verdict to repeat a failed action, or to wait until that is due.
 pub(in crate::execute) fn retry_after_pause(ctx: &Ctx<'_>, act: Act, what: &str, message: &str) -> Verdict {
     let Some(doublings) = ctx.state.timers.failures().checked_sub(TRIES) else { return Verdict::Act(act) };
     let pause = FIRST_PAUSE.saturating_mul(1 << doublings.min(DOUBLINGS));
@@ -312,7 +306,6 @@ pub(in crate::execute) fn fallen_members(ctx: &Ctx<'_>) -> Vec<NodeId> {
     ctx.obs.of_class(NodeClass::Dead).map(|node| node.id).filter(|id| expected.contains(&id)).collect()
 }
 
-/// Returns a sentence that describes what will happen once the preconditions hold.
 fn describe_pending_action(ctx: &Ctx<'_>) -> String {
     let ledger = &ctx.state.ledger;
     let down = fallen_members(ctx);

@@ -18,7 +18,6 @@ use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::{ClusterRow, LivenessRow, NodeRow, Query, RangeRow, Rows};
 use crate::topology::{Address, NodeClass, NodeId, RangeId, StartMode, StoreId};
 
-/// The answers of one gateway in a poll.
 pub(in crate::execute) struct GatewayView<'a> {
     pub gateway: &'a Address,
     replies: Vec<&'a Reply>,
@@ -81,7 +80,6 @@ impl<'a> GatewayView<'a> {
         Some(rows.iter().find(|row| row.name == name).map(|row| row.value.as_str()))
     }
 
-    /// Returns the answer to [`Query::RangesOn`], if the poll has one.
     pub(in crate::execute) fn ranges_left(&self) -> Option<&'a [RangeRow]> {
         self.replies
             .iter()
@@ -144,7 +142,6 @@ pub(in crate::execute) fn mark_state(looked: &Looked, node: NodeId, views_needed
     }
 }
 
-/// Builds a poll that runs `first` on the first gateway and `further` on the other.
 pub(in crate::execute) fn poll_gateways(
     state: &State,
     at: Timestamp,
@@ -159,7 +156,6 @@ pub(in crate::execute) fn poll_gateways(
     look
 }
 
-/// Returns the queries that the health of ranges is computed from.
 pub(in crate::execute) fn health_queries() -> [Query; 5] {
     [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges, Query::Zones]
 }

@@ -64,13 +64,11 @@ fn empty_deadline(state: &State) -> SignedDuration {
     limit.saturating_add(progressed.duration_since(entered))
 }
 
-/// Returns the deadline for creating and installing certificates.
 pub(in crate::execute) fn certify_deadline(ledger: &Ledger) -> SignedDuration {
     let policy = &ledger.plan.policy;
     policy.start_deadline.saturating_add(policy.act_deadline.saturating_mul(4))
 }
 
-/// Returns the time limit of an action.
 pub(in crate::execute) fn act_deadline(state: &State, act: &Act) -> SignedDuration {
     let policy = state.policy();
     match act {

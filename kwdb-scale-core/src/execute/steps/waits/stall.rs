@@ -18,7 +18,6 @@ use crate::warning::{Warning, WarningKind};
 /// Time without a drop in the replica count after which each count also lists the remaining ranges.
 const LISTED_AFTER: SignedDuration = SignedDuration::from_secs(20);
 
-/// Returns `true` if the next count of replicas should also list their ranges.
 pub(in crate::execute) fn wants_list(ctx: &Ctx<'_>, moves: &Moves) -> bool {
     let patience = ctx.state.policy().stall_after / 5;
     moves.watch.unchanged(ctx.at) >= patience.min(LISTED_AFTER)
@@ -155,7 +154,6 @@ fn range_line(range: &RangeRow) -> String {
     format!("{} at {}{table} on {}", range.range_id, range.start_key, stores.join(", "))
 }
 
-/// Warns of each node to which KWDB keeps failing to copy ranges.
 pub(in crate::execute) fn warn_of_failing_copies(ctx: &mut Ctx<'_>, copies: &Copies) {
     for (_, _, store) in copies.failing() {
         let Some(node) = ctx.obs.node_of_store(store) else { continue };

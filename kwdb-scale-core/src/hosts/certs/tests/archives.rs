@@ -192,7 +192,6 @@ fn packed(entries: &[Entry<'_>]) -> Vec<u8> {
     builder.into_inner().unwrap().finish().unwrap()
 }
 
-/// Packs a valid `ca.crt` and `ca.key`, followed by `others`.
 fn packed_with_a_ca(others: &[Entry<'_>]) -> Vec<u8> {
     let certificate = sample_file("ca.crt");
     let ca =

@@ -40,7 +40,6 @@ pub(super) struct Installation {
     /// The output of `kwbase version` in its image.
     version_output: Option<String>,
     unit_pid: Option<u32>,
-    /// `true` if the certificate directory exists.
     has_certs_dir: bool,
     archive: ArchiveState,
     has_store_key: bool,
@@ -136,7 +135,6 @@ impl Installation {
             .then(|| unwritable_directory_message(&host.install_dir, "the script's output is kept"))
     }
 
-    /// Returns the reason why the script cannot use the existing archive.
     fn archive_fault(&self, host: &DeployHost) -> Option<String> {
         match &self.archive {
             ArchiveState::Unusable(why) => {
@@ -236,7 +234,6 @@ impl Installation {
         }
     }
 
-    /// Returns the shared flags of the node of a container installation.
     pub(super) fn compose_flags(&self) -> Fact<SharedFlags> {
         match &self.compose_file {
             Some(text) => compose::shared_flags(text, self.environment.as_deref()),
@@ -245,7 +242,6 @@ impl Installation {
     }
 }
 
-/// Returns the message for a directory that is not writable.
 fn unwritable_directory_message(dir: &str, what: &str) -> String {
     format!(
         "cannot create a file in {dir}, where {what}; create the directory and let the user write there, or \

@@ -136,7 +136,6 @@ fn facts_of(installation: &Installation, host: &KwbaseHost) -> ScriptFacts {
     installation.facts(&DeployHost::new("n4", "/opt/k"), host)
 }
 
-/// Returns the reasons why `deploy.sh join` would not add the node as `host` configures it.
 fn join_faults(installation: &Installation, host: &KwbaseHost) -> String {
     facts_of(installation, host).unfit.join("; ")
 }
