@@ -19,7 +19,6 @@ use tokio::time::timeout;
 use crate::error::{file_error, start_error};
 use crate::launch::{BUSY_PAUSE, BUSY_TRIES, build_command, is_executable_busy, program, to_command_end};
 
-/// Starts the command, and waits up to `detached.wait` for it to exit.
 pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
     let program = program(&detached.command)?.to_owned();
     if !Path::new(&detached.output_file).is_absolute() {
@@ -52,8 +51,6 @@ fn unknown_outcome_error(program: &str, pid: Option<u32>) -> PortError {
     PortError::new(PortErrorKind::Other, format!("the outcome of '{program}'{pid} is unknown"))
 }
 
-/// Starts the command and blocks until it exits. Sends its process id to `started`, and its exit status to
-/// `ended`.
 fn launch_and_reap(
     command: &Command,
     output_file: &str,

@@ -17,7 +17,6 @@ where
     })
 }
 
-/// Builds the error of a file operation. `what` describes the operation and the path.
 pub(crate) fn file_error(what: impl Into<String>, error: io::Error) -> PortError {
     let kind = match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => PortErrorKind::NotFound,

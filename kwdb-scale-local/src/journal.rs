@@ -36,7 +36,6 @@ struct State {
     length: u64,
     /// Length of the complete records. It is less than `length` if a crash left a partial last line.
     complete_length: u64,
-    /// Sequence number of the next record.
     next_seq: u64,
     /// The reason why further records are rejected, if they are.
     broken: Option<&'static str>,
@@ -137,7 +136,6 @@ impl FileJournal {
         &self.path
     }
 
-    /// Runs `work` on a blocking thread with the state locked.
     async fn with_state<T, F>(&self, work: F) -> Result<T, PortError>
     where
         T: Send + 'static,

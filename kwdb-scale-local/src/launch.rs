@@ -9,7 +9,6 @@ use kwdb_scale_core::ports::{Command, CommandEnd, PortError, PortErrorKind};
 /// Number of retries after "text file busy". A newly written executable can be busy for a moment, if another
 /// thread forked meanwhile and its child still holds the descriptor.
 pub(crate) const BUSY_TRIES: u32 = 50;
-/// Delay between those retries.
 pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Validates and returns the program name. Messages show only this, since arguments could contain secrets.
@@ -36,12 +35,10 @@ pub(crate) fn build_command(command: &Command) -> Result<StdCommand, PortError> 
     Ok(prepared)
 }
 
-/// Returns `true` if starting failed only because the executable was still open for writing.
 pub(crate) fn is_executable_busy(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::ExecutableFileBusy
 }
 
-/// Converts an exit status into an exit code or a signal.
 pub(crate) fn to_command_end(status: std::process::ExitStatus) -> CommandEnd {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {

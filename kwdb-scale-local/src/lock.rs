@@ -12,7 +12,6 @@ use kwdb_scale_core::ports::{LockGuard, OperationLock, PortError, PortErrorKind,
 use crate::error::{blocking, file_error};
 use crate::files::make_directory;
 
-/// Name of the lock file in a directory of journals.
 const FILE_NAME: &str = "operation.lock";
 /// Maximum number of bytes of the holder's label that an error shows.
 const LONGEST_NOTE: u64 = 500;
@@ -95,7 +94,6 @@ impl OperationLock for FileLock {
     }
 }
 
-/// Releases the lock when dropped.
 #[derive(Debug)]
 struct FileGuard {
     file: File,
@@ -168,7 +166,6 @@ fn denied_to_authentication(error: PortError) -> PortError {
     }
 }
 
-/// Builds the error for a lock that another operation holds, naming the holder from the file's content.
 fn already_held_error(path: &Path, file: &mut File) -> PortError {
     let mut note = Vec::new();
     let _ = Read::by_ref(file).take(LONGEST_NOTE).read_to_end(&mut note);

@@ -23,14 +23,12 @@ const KILL_GRACE: Duration = Duration::from_secs(5);
 /// Time to wait for EOF on the pipes after the command has exited.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
 
-/// The part of an output that is kept if it exceeds [`Command::output_cap`].
 #[derive(Clone, Copy)]
 pub(crate) enum Keep {
     Start,
     End,
 }
 
-/// A command that has ended or was terminated, with its output.
 pub(crate) struct Finished {
     /// `None` if it was terminated at its deadline.
     pub(crate) end: Option<CommandEnd>,
@@ -207,7 +205,6 @@ struct ProcessGroup {
 }
 
 impl ProcessGroup {
-    /// Sends a signal to the process group `id`. Does nothing without an id.
     fn signal(&self, id: Option<u32>, signal: Signal) {
         let pid = id.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
@@ -236,7 +233,6 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// The captured part of one output stream.
 pub(crate) struct Capture {
     kept: Vec<u8>,
     cap: usize,
@@ -269,7 +265,6 @@ impl Capture {
         }
     }
 
-    /// Appends `bytes`, and cuts the output down to the cap.
     fn push(&mut self, bytes: &[u8]) {
         self.kept.extend_from_slice(bytes);
 
@@ -281,7 +276,6 @@ impl Capture {
         }
     }
 
-    /// Returns `true` if the output was truncated or has not reached EOF.
     fn is_incomplete(&self) -> bool {
         self.truncated || !self.reached_eof
     }

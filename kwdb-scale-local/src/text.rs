@@ -28,7 +28,6 @@ pub fn read_text_up_to(file: &Path, mib: u64) -> io::Result<String> {
     decode(read_up_to(&File::open(file)?, mib)?)
 }
 
-/// Reads the rest of a file, unless it is larger than `mib` MiB.
 pub(crate) fn read_up_to(file: &File, mib: u64) -> io::Result<Vec<u8>> {
     let limit = mib.saturating_mul(1 << 20);
     if file.metadata()?.len() > limit {

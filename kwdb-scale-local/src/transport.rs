@@ -54,7 +54,6 @@ impl LocalTransport {
         Self { known: None, running: Arc::default() }
     }
 
-    /// Fails if this transport is limited to a list of hosts, and `host` is not among them.
     fn check_host(&self, host: &HostName) -> Result<(), PortError> {
         match &self.known {
             Some(known) if !known.contains(host) => {

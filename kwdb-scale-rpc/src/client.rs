@@ -60,7 +60,6 @@ struct Slots {
 }
 
 impl Slots {
-    /// Returns the node's slot, creating it if needed, and marks it as the most recently used.
     fn touch(&mut self, node: &Address) -> Arc<Slot> {
         self.uses += 1;
         let (last_use, slot) = self.by_node.entry(node.clone()).or_default();
@@ -261,7 +260,6 @@ impl AdminRpc {
         self.connector().client_fingerprint()
     }
 
-    /// Asks the node at `via` for the decommissioning status of the nodes `ids`.
     async fn fetch_statuses(
         &self,
         via: &Address,
@@ -369,7 +367,6 @@ impl AdminRpc {
     }
 }
 
-/// Adds the requested node ids to an error's message.
 fn with_requested_ids(error: &PortError, ids: &[i32]) -> PortError {
     let ids: Vec<String> = ids.iter().map(i32::to_string).collect();
     let extended = PortError::new(error.kind(), format!("{error} (it was asked about {})", ids.join(", ")));
@@ -390,7 +387,6 @@ fn parse_status(status: &NodeStatus) -> Option<DecommissionStatus> {
     })
 }
 
-/// An attempt that failed.
 pub(crate) struct FailedAttempt {
     pub(crate) error: PortError,
     /// Set if the server was overloaded or did not respond in time.
@@ -412,7 +408,6 @@ impl FailedAttempt {
     }
 }
 
-/// Returns the method name from a gRPC path.
 pub(crate) fn method_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }

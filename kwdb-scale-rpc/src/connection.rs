@@ -35,7 +35,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response. The trace that `EnqueueRange` returns has tens of kilobytes.
 const MAX_ANSWER: usize = 32 << 20;
 
-/// Opens the channels of one client, all with the same settings.
 pub(crate) struct Connector {
     tls: Option<(TlsConnector, Secure)>,
     connect_timeout: Duration,
@@ -74,7 +73,6 @@ impl Connector {
         })
     }
 
-    /// Returns the builder of error messages about the node at `address`.
     pub(crate) fn peer<'a>(&self, address: &'a Address) -> Peer<'a> {
         Peer { address, secure: self.tls.is_some() }
     }
@@ -101,7 +99,6 @@ impl Connector {
         })
     }
 
-    /// Sets up TLS, if it is configured, and then HTTP/2.
     async fn handshake(&self, peer: &Peer<'_>, stream: TcpStream) -> Result<Channel, PortError> {
         let Some((connector, secure)) = &self.tls else {
             return self.start_http2(peer, stream, "http").await;
@@ -171,7 +168,6 @@ impl Connector {
     }
 }
 
-/// Tries the addresses of `host` in turn.
 async fn connect_to_any_address(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in tokio::net::lookup_host((host, port)).await? {

@@ -203,7 +203,6 @@ async fn drain_call(
     last_message(answer.into_inner()).await
 }
 
-/// Reads a stream to its end and returns the last message.
 async fn last_message(mut stream: Streaming<DrainResponse>) -> Result<Option<DrainResponse>, Status> {
     let mut last = None;
     while let Some(message) = stream.message().await? {

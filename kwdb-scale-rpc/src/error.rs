@@ -144,7 +144,6 @@ fn classify_status(code: Code, message: &str) -> (PortErrorKind, Option<&'static
     }
 }
 
-/// The stage at which an error occurred.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Stage {
     /// While opening a channel, up to its first response. No real call was sent.
@@ -182,7 +181,6 @@ impl Peer<'_> {
         self.error(kind, what).with_source(server_error)
     }
 
-    /// Converts an error from TCP, TLS or HTTP/2.
     pub(crate) fn transport_error(
         &self,
         stage: Stage,
@@ -192,7 +190,6 @@ impl Peer<'_> {
         self.error(kind, text).with_source(error)
     }
 
-    /// Returns the kind and the message for an error of TCP, TLS or HTTP/2.
     fn classify_transport_error(
         &self,
         stage: Stage,
@@ -264,7 +261,6 @@ pub(crate) fn is_connection_loss(status: &Status) -> bool {
         || classify_status(status.code(), status.message()).0 == PortErrorKind::ConnectionLost
 }
 
-/// Puts text on one line without control characters, and truncates it to [`MAX_TEXT`] characters.
 pub(crate) fn one_line(text: &str) -> String {
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let line = clean.split_whitespace().collect::<Vec<_>>().join(" ");

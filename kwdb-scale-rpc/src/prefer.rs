@@ -16,7 +16,6 @@ use kwdb_scale_core::topology::{Address, NodeId, RangeId};
 use crate::client::AdminRpc;
 use crate::stop::{RpcStop, leftover_command};
 
-/// Timeout for testing the RPC on one node.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the RPC is tested on all other nodes, unless the first one has answered.
 const HEAD_START: Duration = Duration::from_secs(1);

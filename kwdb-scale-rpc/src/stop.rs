@@ -24,13 +24,10 @@ use crate::drain::DrainProgress;
 /// stop through `kwbase quit` reserves the same.
 const SHUTDOWN_RESERVE: Duration = Duration::from_secs(15);
 
-/// Timeout for checking that the node is empty.
 const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Timeout for probing the node's port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Callback for each step of a drain.
 type OnProgress = Arc<dyn Fn(&StopNode, &DrainProgress) + Send + Sync>;
 
 /// A `NodeLifecycle` that drains and stops nodes over RPC and probes their ports directly. It delegates

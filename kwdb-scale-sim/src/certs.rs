@@ -86,7 +86,6 @@ impl Key {
     }
 }
 
-/// A certificate authority that can sign certificates.
 pub(crate) struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
@@ -105,7 +104,6 @@ impl Authority {
         Ok((Self(Issuer::new(ca, pair)), cert.pem()))
     }
 
-    /// Loads an existing CA from its key and certificate.
     pub(crate) fn load(key: &Key, certificate: &Path) -> io::Result<Self> {
         let mut ca = common_params("KWDB CA", from_hours(CA_HOURS));
         let der = CertificateDer::from_pem_file(certificate).map_err(io::Error::other)?;
@@ -133,7 +131,6 @@ impl Authority {
         self.sign(node, key)
     }
 
-    /// Issues a client certificate for `user` in PEM.
     pub(crate) fn issue_client(&self, key: &Key, user: &str, lifetime: Duration) -> io::Result<String> {
         let mut client = common_params(user, lifetime);
         client.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

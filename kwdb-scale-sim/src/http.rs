@@ -12,7 +12,6 @@ use crate::pgwire::{Stream, TLS_HANDSHAKE, with_prefix};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Readiness {
     Ready,
-    /// The node is not ready, for this reason.
     Not(&'static str),
 }
 
@@ -45,7 +44,6 @@ enum OtherPaths {
     RedirectToHttps,
 }
 
-/// The parts of a request that the response depends on.
 struct Request {
     /// The path and the query.
     target: String,

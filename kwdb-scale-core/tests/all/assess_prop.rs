@@ -33,7 +33,6 @@ struct Oracle<'a> {
 }
 
 impl<'a> Oracle<'a> {
-    /// Works out which hosts the request adds, which nodes it removes, and whether it is invalid.
     fn of(spec: &'a Spec, cluster: &'a Cluster) -> Self {
         let mut oracle = Self {
             spec,
@@ -92,7 +91,6 @@ impl<'a> Oracle<'a> {
         self.row(n).is_some_and(|l| l.decommissioning.unwrap())
     }
 
-    /// Returns the node of a store. This is the inverse of [`stores_of`].
     fn owner(&self, store: StoreId) -> u32 {
         (store.0 - 100) / 10
     }

@@ -10,7 +10,6 @@ use crate::support::{Cluster, assess_declared, checks_with, host, scale_in};
 
 const TWO_NODES: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
 
-/// Where the commands for a host run.
 #[derive(Clone, Copy, PartialEq)]
 enum Access {
     Local,

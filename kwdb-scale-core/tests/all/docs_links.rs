@@ -25,7 +25,6 @@ fn anchors(page: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Returns the target of each `[text](target)` that is not a URL.
 fn local_links(markdown: &str) -> Vec<&str> {
     let links = markdown.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
     links.filter(|link| !link.contains("://")).collect()

@@ -87,7 +87,6 @@ fn cycle(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     left.into_keys().collect()
 }
 
-/// Returns the path and the source of each module of the crate `name`.
 fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
     let mut all = Vec::new();
     modules(
@@ -121,7 +120,6 @@ fn model_of_the_simulator_has_no_import_cycles() {
     assert_eq!(cycle(&edges), [""; 0]);
 }
 
-/// Asserts that no sibling modules of the crate `name` import each other, at any depth.
 fn assert_no_cycle(name: &str) {
     let all = modules_of(name);
     let parents: BTreeSet<&[String]> =

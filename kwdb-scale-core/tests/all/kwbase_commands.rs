@@ -21,12 +21,10 @@ fn insecure_host() -> KwbaseHost {
     KwbaseHost { security: Security::Insecure, ..secure_host() }
 }
 
-/// Returns addresses that include a duplicate and the host's own.
 fn join_list() -> Vec<Address> {
     ["10.0.0.1:26257", "10.0.0.2:26257", "10.0.0.4:26257", "10.0.0.2:26257"].map(Address::from).to_vec()
 }
 
-/// Formats each command as its name, its shell text and its arguments.
 fn snapshot(lines: &[CommandLine]) -> String {
     let one = |l: &CommandLine| format!("{}\n  {}\n  {:?}\n", l.name(), l.text(), l.argv());
     lines.iter().map(one).collect()

@@ -42,7 +42,6 @@ fn recorded_stdout(name: &str) -> String {
     recording(name).output.stdout
 }
 
-/// Returns the relative paths of all recordings.
 fn all_files() -> BTreeSet<String> {
     let mut files = BTreeSet::new();
     let mut dirs = vec![recordings_dir()];
@@ -170,7 +169,6 @@ fn parsable_recordings() -> Vec<(String, Recording)> {
     recordings
 }
 
-/// Returns the parsable recordings of these subcommands.
 fn recordings_of(verbs: &[&str]) -> Vec<(String, Recording)> {
     let mut recordings = parsable_recordings();
     recordings.retain(|(_, recorded)| verbs.contains(&verb_of(&recorded.command)));
@@ -182,7 +180,6 @@ fn has_failed(recorded: &Recording) -> bool {
     !matches!(recorded.output.end, CommandEnd::Exit(0 | 124))
 }
 
-/// A recording is a file with a command of the real `kwbase` and its output.
 #[test]
 fn every_recorded_failure_is_classified_as_listed() {
     for (file, kind) in failures() {
@@ -324,7 +321,6 @@ fn parses_every_progress_table_of_a_finished_decommission() {
     assert!(finished.no_more_data);
 }
 
-/// In the recording, node 4 still has 54 replicas.
 #[test]
 fn parses_the_single_table_of_a_decommission_that_does_not_wait() {
     let marked =
@@ -341,7 +337,6 @@ fn parses_the_single_table_of_a_decommission_that_does_not_wait() {
     assert!(!marked.no_more_data);
 }
 
-/// The recording ends when nodes 4 and 5 have no replicas.
 #[test]
 fn parses_a_row_for_each_decommissioned_node() {
     let two_nodes =

@@ -18,7 +18,6 @@ fn split_by_real_shell(text: &str) -> Vec<String> {
     all.split_terminator('\0').map(str::to_owned).collect()
 }
 
-/// Generates arguments from shell metacharacters, or from any characters except NUL.
 fn special_argument() -> impl Strategy<Value = String> {
     prop_oneof!["[-'\"\\\\$`!*?~;&|<>(){}\\[\\]#=%^\n\t\r a]{0,12}", "[^\0]{0,12}", "--[a-z]{1,5}=[^\0]{0,6}"]
 }

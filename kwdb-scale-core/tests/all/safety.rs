@@ -16,7 +16,6 @@ const REMOVED_NODE: NodeId = NodeId(5);
 const EMPTY_EVIDENCE: &str = "no range has a replica on a store of node 5";
 const MARKED_EVIDENCE: &str = "node 5 is marked, and its liveness has expired";
 
-/// Asks whether the removed node 5 is safe to wipe, after applying `change` to the observation.
 fn safe_to_wipe_after(change: impl FnOnce(&mut Observation)) -> Answer {
     let mut cluster = Cluster::new(5);
     cluster.remove(5);

@@ -189,7 +189,6 @@ async fn a_dead_detached_command_is_reaped() {
     until("it is reaped", || async { test_kill_process(pid(id)).is_err().then_some(()) }).await;
 }
 
-/// Exit code of a caller that was interrupted.
 const INTERRUPTED: i32 = 130;
 
 /// Returns a command that writes its process id to `started`, and runs until `stop` exists in `dir`.

@@ -30,11 +30,9 @@ use tonic::{Code, Status};
 #[derive(Clone, Copy)]
 enum Reply {
     Code(Code, &'static str),
-    /// An encoded status that shows node 4 without replicas.
     Node4IsEmpty,
     /// An `EnqueueRange` response in which node 4 reports this error.
     Enqueued(&'static str),
-    /// Closes the connection.
     Disconnect,
     Hang,
 }

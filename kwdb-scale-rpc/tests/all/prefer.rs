@@ -35,7 +35,6 @@ impl Commands {
 
 type Statuses = Result<Vec<DecommissionStatus>, PortError>;
 
-/// Returns a request to stop `node`, with node 1 as the gateway.
 fn stop_request_without_host(sim: &SimCluster, node: usize) -> StopNode {
     let Gateway { node, address, .. } = sim.via(node);
     StopNode { node, address, host: None, via: sim.via(1), deadline: DEADLINE }
@@ -241,7 +240,6 @@ async fn only_a_node_under_systemd_is_stopped_by_a_command_when_the_rpc_is_chose
     assert_eq!(commands.take_calls(), Vec::<&str>::new());
 }
 
-/// Asserts that `choose` gives host commands, and names `reason` for that.
 async fn assert_falls_back_to_commands(rpc: Result<AdminRpc, PortError>, gateways: &[Gateway], reason: &str) {
     let commands = Arc::new(Commands::default());
     let chosen = Prefer::new(rpc, commands.clone()).choose(gateways).await;

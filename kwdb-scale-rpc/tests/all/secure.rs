@@ -18,7 +18,6 @@ use sim::{DEADLINE, SimCluster, fails, insecure};
 use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 
-/// Creates a CA, a node certificate for `names`, and client certificates for `root` and `alice`.
 fn certs_of_new_ca(names: &[&str]) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     certs::create(dir.path(), names, &["root", "alice"]).unwrap();

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use kwdb_scale_core::topology::Address;
 
-/// A parsed command line.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Args {
     /// Values by flag name, in order; booleans have `true` or `false`.
@@ -27,22 +26,18 @@ pub(crate) struct Flag {
 }
 
 impl Flag {
-    /// A flag that needs a value.
     pub(crate) const fn with_value(name: &'static str) -> Self {
         Self { name, short: None, takes_value: true }
     }
 
-    /// A flag that is on or off.
     pub(crate) const fn switch(name: &'static str) -> Self {
         Self { name, short: None, takes_value: false }
     }
 
-    /// Adds the flag's one-letter form.
     pub(crate) const fn or_short(self, letter: &'static str) -> Self {
         Self { short: Some(letter), ..self }
     }
 
-    /// Finds the flag that is written `--name` or `-n`.
     fn find(written: &str, known: &[&[Self]]) -> Result<Self, BadFlag> {
         let mut flags = known.iter().flat_map(|group| group.iter().copied());
         if let Some(long) = written.strip_prefix("--") {
@@ -142,7 +137,6 @@ impl Args {
         self.flags.get(flag).cloned().unwrap_or_default()
     }
 
-    /// Returns `true` if a switch was given, and not as `--flag=false`.
     pub(crate) fn is_set(&self, flag: &str) -> bool {
         self.get(flag).is_some_and(|value| value != "false")
     }

@@ -24,7 +24,6 @@ pub(crate) struct Client {
     pub(crate) address: Address,
     /// The CA that the client trusts, unless it is insecure.
     security: Security,
-    /// True if the client has root's certificate.
     has_root_certificate: bool,
     /// The value of `--cluster-name`, empty if not given. `None` if verification is disabled.
     cluster_name: Option<String>,
@@ -148,7 +147,6 @@ impl Client {
         Err(format!("{CANNOT_DIAL}read tcp 127.0.0.1:{port}->{}: i/o timeout", self.address))
     }
 
-    /// Returns the time at which an unanswered connection times out.
     pub(crate) fn connect_deadline(since: Timestamp) -> Timestamp {
         since + CONNECT_TIMEOUT
     }
@@ -253,7 +251,6 @@ fn handshake_error(reason: &str) -> String {
     ))
 }
 
-/// The gRPC error text of a call that failed.
 pub(crate) fn rpc_error_text(error: &RpcError, method: &str) -> String {
     match error {
         RpcError::WaitingForInit => format!(

@@ -18,7 +18,6 @@ const COLUMNS: [&str; 5] = ["id", "is_live", "replicas", "is_decommissioning", "
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(20);
 
-/// A `node decommission` that marks and, with `--wait=all`, waits.
 #[derive(Debug)]
 pub(crate) struct Wait {
     args: Args,
@@ -95,7 +94,6 @@ impl Wait {
         }
     }
 
-    /// Prints the table if it has changed, and otherwise a dot.
     fn print_progress(&mut self, statuses: Vec<DecommissionStatus>, out: &mut Output) {
         if self.last_printed.as_ref() == Some(&statuses) {
             out.stderr.push('.');

@@ -20,7 +20,6 @@ pub(crate) enum AfterDrain {
     Quit,
 }
 
-/// A `node drain` or `quit` in progress.
 #[derive(Debug)]
 pub(crate) struct Drain {
     client: Client,

@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 
-/// An output format for rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Format {
     Tsv,
@@ -28,7 +27,6 @@ impl Format {
         })
     }
 
-    /// Returns the text of `rows` under the headings `columns`, in this format.
     pub(crate) fn print(self, columns: &[&str], rows: &[Vec<String>]) -> String {
         match self {
             Self::Tsv => print_separated(columns, rows, '\t'),
@@ -69,7 +67,6 @@ fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{ending}")
 }
 
-/// Returns the text of `--format=table`: centred headings, a line of dashes, the rows and their count.
 fn print_table(columns: &[&str], rows: &[Vec<String>]) -> String {
     let widths = column_widths(columns, rows);
 
@@ -107,7 +104,6 @@ fn align(field: &str, width: usize) -> String {
     if is_number { format!("{field:>width$}") } else { format!("{field:<width$}") }
 }
 
-/// Returns the text of `--format=records`, in which each field has a line of its own.
 fn print_records(columns: &[&str], rows: &[Vec<String>]) -> String {
     let width = columns.iter().map(|column| column.len()).max().unwrap_or(0);
     let mut text = String::new();
@@ -120,7 +116,6 @@ fn print_records(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Returns the text of `--format=sql`: statements that create a table and insert the rows.
 fn print_sql(columns: &[&str], rows: &[Vec<String>]) -> String {
     let list = columns.iter().map(|column| format!("  {column} STRING")).collect::<Vec<_>>().join(",\n");
     let mut text = format!("CREATE TABLE results (\n{list}\n);\n\n");
@@ -132,7 +127,6 @@ fn print_sql(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Returns the text of `--format=raw`, in which each field follows a line with its length.
 fn print_raw(columns: &[&str], rows: &[Vec<String>]) -> String {
     let mut text = format!("# {}\n", pluralize(columns.len(), "column"));
     for (index, row) in rows.iter().enumerate() {
@@ -145,7 +139,6 @@ fn print_raw(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Returns the text of `--format=html`, which has an extra first column with the row's number.
 fn print_html(columns: &[&str], rows: &[Vec<String>]) -> String {
     let head: String = columns.iter().map(|column| format!("<th>{}</th>", escape_html(column))).collect();
     let mut text = format!("<table>\n<thead><tr><th>row</th>{head}</tr></thead>\n<tbody>\n");

@@ -51,7 +51,6 @@ pub struct ClientEnv {
 }
 
 impl ClientEnv {
-    /// The release of the `kwbase` program.
     fn release(&self, cluster: &Cluster) -> Version {
         let tag = self.build.as_deref().unwrap_or(&cluster.config().version);
         Version::parse(tag).unwrap_or(Version::NEWEST)
@@ -115,19 +114,16 @@ struct Output {
 }
 
 impl Output {
-    /// Prints `text`, and ends the command with exit code 0.
     fn succeed(&mut self, text: &str) -> State {
         self.stdout += text;
         State::Ended(0)
     }
 
-    /// Prints an error, and ends the command with exit code 1.
     fn fail(&mut self, command: &str, error: &str) -> State {
         self.stderr += &failure_text(error, command);
         State::Ended(1)
     }
 
-    /// Like [`fail`](Self::fail), but first prints the usage part of the command's help.
     fn fail_with_usage(&mut self, command: &str, error: &str) -> State {
         let help = help_text(command).unwrap_or_default();
         let usage_start = help.find("Usage:").unwrap_or(0);
@@ -336,7 +332,6 @@ fn begin_client_command(
     }
 }
 
-/// The flags and the number of positional arguments that a client command accepts.
 struct Syntax {
     name: &'static str,
     flags: &'static [&'static [Flag]],
@@ -376,7 +371,6 @@ impl Syntax {
         Args::parse(argv.get(first_argument..).unwrap_or_default(), self.flags)
     }
 
-    /// Fails with kwbase's message if there are too few or too many positional arguments.
     fn check_argument_count(&self, args: &Args) -> Result<(), String> {
         let least = *self.argument_count.start();
         let most = *self.argument_count.end();
@@ -398,7 +392,6 @@ impl Syntax {
     }
 }
 
-/// Fails if `--format` or `--wait` has an unknown value.
 fn check_flag_values(args: &Args) -> Result<(), String> {
     if let Some(format) = args.get("format")
         && format::Format::parse(format).is_none()
@@ -433,7 +426,6 @@ impl Once {
         }
     }
 
-    /// Waits for the connection latency, and then runs the whole command.
     fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let due = *self.due.get_or_insert(now + connect::LATENCY);

@@ -179,7 +179,6 @@ fn check_brpc_flag(args: &Args, mode: &StartMode, release: Version) -> Result<()
     Ok(())
 }
 
-/// Completes an address that may lack its host, its port or both.
 fn complete_address(text: &str, default_host: &str, default_port: &str) -> Address {
     let given = full_address(text, default_port);
     if text.starts_with(':') || text.is_empty() {
@@ -189,7 +188,6 @@ fn complete_address(text: &str, default_host: &str, default_port: &str) -> Addre
     }
 }
 
-/// Returns the paths of all `--store` flags, or KWDB's default.
 fn store_paths(args: &Args) -> Vec<String> {
     let specs = args.all("store");
     if specs.is_empty() {
@@ -268,7 +266,6 @@ pub const WAITING: &str = "*\n* INFO: initial startup completed.\n* Node will no
 
 const NO_CA: &str = "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for insecure clusters.\n\nfailed to start server: problem with CA certificate: not found";
 
-/// A start command in progress.
 #[derive(Debug)]
 pub(crate) struct Starting {
     address: Address,

@@ -71,7 +71,6 @@ fn parse_node_argument(args: &Args) -> Result<Option<NodeId>, String> {
     Ok(Some(NodeId(id)))
 }
 
-/// Returns `true` if the command line asks for the group of columns that `flag` selects.
 fn shows_group(args: &Args, flag: &str) -> bool {
     args.is_set("all") || args.is_set(flag)
 }

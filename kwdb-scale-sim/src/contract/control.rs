@@ -31,7 +31,6 @@ pub struct ControlFixture<'a> {
 const UNKNOWN_NODE: NodeId = NodeId(999_999);
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The expected state of a node's decommissioning flag.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Mark {
     Set,
@@ -110,7 +109,6 @@ async fn unknown_node_is_refused(fixture: &ControlFixture<'_>) {
     }
 }
 
-/// Checks calls through `fixture.nobody`, an address at which nothing listens.
 async fn closed_port_is_unreachable(fixture: &ControlFixture<'_>) {
     let nobody = Gateway {
         address: fixture.nobody.clone(),
@@ -177,7 +175,6 @@ async fn recommission_affects_only_the_named_nodes(fixture: &ControlFixture<'_>)
     wait_for_mark(fixture, &fixture.leaving, Mark::Cleared).await;
 }
 
-/// Asserts that `found` has exactly one entry for each node in `asked`, and that each shows `mark`.
 fn assert_statuses(asked: &[NodeId], found: &[DecommissionStatus], mark: Mark) {
     let mut ids: Vec<NodeId> = found.iter().map(|status| status.node).collect();
     ids.sort();
@@ -189,7 +186,6 @@ fn assert_statuses(asked: &[NodeId], found: &[DecommissionStatus], mark: Mark) {
     assert!(found.iter().all(|status| status.decommissioning == is_set), "the bit is {is_set}: {found:?}");
 }
 
-/// Waits until the gateway's liveness rows show `mark` for all `nodes`.
 async fn wait_for_mark(fixture: &ControlFixture<'_>, nodes: &[NodeId], mark: Mark) {
     let gateway = &fixture.via.sql_address;
     let is_set = mark == Mark::Set;
@@ -207,7 +203,6 @@ async fn wait_for_mark(fixture: &ControlFixture<'_>, nodes: &[NodeId], mark: Mar
     .await;
 }
 
-/// Asserts that no node outside `allowed` is marked as decommissioning.
 async fn assert_none_marked_except(fixture: &ControlFixture<'_>, allowed: &[NodeId]) {
     let rows = fetch_liveness(fixture.facts, &fixture.via.sql_address).await;
     let others =

@@ -162,7 +162,6 @@ async fn fetch_store_ids(fixture: &FactsFixture<'_>, gateway: &Address) -> Vec<S
     ids.into_iter().collect()
 }
 
-/// Checks that the reported server time advances and never goes back.
 async fn server_time_advances(fixture: &FactsFixture<'_>, gateway: &Address) {
     let server_time =
         async || expect_ok("liveness", fixture.source.fetch(gateway, &Query::Liveness).await).server_time;
@@ -234,7 +233,6 @@ async fn ask_about_ranges(
     (after == answers.ranges).then_some(answers)
 }
 
-/// Returns the ranges that have a replica or a learner on `store`, lowest id first.
 fn ranges_on(ranges: &[RangeRow], store: StoreId) -> Vec<RangeRow> {
     let mut found: Vec<_> = ranges.iter().filter(|range| is_on_store(range, store)).cloned().collect();
     found.sort_by_key(|range| range.range_id);
@@ -330,8 +328,6 @@ async fn unknown_setting_has_no_row(fixture: &FactsFixture<'_>, gateway: &Addres
     assert!(!found[0].value.is_empty(), "a known setting has a value");
 }
 
-/// Checks that the zone `RANGE default`, which belongs to no table, has `None` for the names of its database,
-/// table, index and partition.
 async fn default_zone_names_no_table(fixture: &FactsFixture<'_>, gateway: &Address) {
     let Rows::Zones(zones) = fetch_rows(fixture.source, gateway, &Query::Zones).await else {
         panic!("zones")
@@ -343,7 +339,6 @@ async fn default_zone_names_no_table(fixture: &FactsFixture<'_>, gateway: &Addre
     assert_eq!(names, [&None; 4], "RANGE default is of no table: {default:?}");
 }
 
-/// Checks that the first range, which holds no table, has `None` for the table's id and names.
 async fn first_range_names_no_table(fixture: &FactsFixture<'_>, gateway: &Address) {
     let ranges = fetch_ranges(fixture.source, gateway).await;
     let first_range = ranges
@@ -357,7 +352,6 @@ async fn first_range_names_no_table(fixture: &FactsFixture<'_>, gateway: &Addres
     );
 }
 
-/// Checks that an unknown address or build is `None`, and not an empty string.
 async fn node_rows_have_no_empty_strings(fixture: &FactsFixture<'_>, gateway: &Address) {
     for node in fetch_nodes(fixture.source, gateway).await {
         let is_blank =

@@ -393,7 +393,6 @@ fn script_that_waits_for_stop(fixture: &TransportFixture) -> String {
     format!("echo up; while [ -d '{dir}' ] && [ ! -e '{stop}' ]; do sleep 0.05; done; echo finished")
 }
 
-/// Tells the script of [`script_that_waits_for_stop`] to end, and waits for its last line.
 async fn stop_script_and_wait(fixture: &TransportFixture) {
     fixture.put("stop", b"", 0o600).await;
     wait_until("it has finished", async || (fixture.get("log").await? == b"up\nfinished\n").then_some(()))

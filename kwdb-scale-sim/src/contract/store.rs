@@ -65,7 +65,6 @@ async fn each_run_reports_its_progress(first: &dyn SharedStore, second: &dyn Sha
     }
 }
 
-/// Lets `first` take the lock and append `lines`, while `second` watches it and asks it to pause.
 async fn events_and_pause_requests_belong_to_the_holder(
     first: &dyn SharedStore,
     second: &dyn SharedStore,

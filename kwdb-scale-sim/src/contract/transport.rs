@@ -40,7 +40,6 @@ impl std::fmt::Debug for TransportFixture {
 }
 
 impl TransportFixture {
-    /// Returns the path of `name` in the scratch directory.
     pub(super) fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.scratch)
     }

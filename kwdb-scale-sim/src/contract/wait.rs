@@ -13,7 +13,6 @@ use kwdb_scale_core::topology::Address;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for the cluster's background work, such as moving replicas.
 pub(super) const CLUSTER_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
-/// Interval between two polls of the cluster.
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_millis(250);
 
 /// A real-time clock on tokio, for tests that use network ports. Programs should use the clock of
@@ -42,7 +41,6 @@ impl Clock for WallClock {
     }
 }
 
-/// Polls `ask` in real time until it returns a value. Panics after `TIMEOUT`.
 pub(super) async fn wait_until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
@@ -54,7 +52,6 @@ pub(super) async fn wait_until<T>(what: &str, mut ask: impl AsyncFnMut() -> Opti
     }
 }
 
-/// Polls `ask` on `clock` until it returns a value. Panics after `CLUSTER_TIMEOUT`.
 pub(super) async fn wait_on_clock<T>(
     clock: &dyn Clock,
     what: &str,
@@ -70,7 +67,6 @@ pub(super) async fn wait_on_clock<T>(
     }
 }
 
-/// Unwraps `result`, or panics with `what` and the error's chain of causes.
 pub(super) fn expect_ok<T>(what: &str, result: Result<T, PortError>) -> T {
     result.unwrap_or_else(|error| panic!("{what}: {:?}: {}", error.kind(), error.chain()))
 }
@@ -90,7 +86,6 @@ pub(super) fn expect_error<T: std::fmt::Debug>(what: &str, result: Result<T, Por
     }
 }
 
-/// Asserts the kind of an error, and shows its chain of causes if it has another.
 #[track_caller]
 pub(super) fn assert_kind(error: &PortError, expected: PortErrorKind) {
     assert_eq!(error.kind(), expected, "{}", error.chain());
@@ -121,7 +116,6 @@ pub(super) async fn fetch_ranges(facts: &dyn FactSource, gateway: &Address) -> V
     }
 }
 
-/// Returns the value of a fact. Panics with `what` if it is unknown.
 pub(super) fn expect_known<'a, T>(what: &str, fact: &'a Fact<T>) -> &'a T {
     match fact {
         Fact::Known(value) => value,

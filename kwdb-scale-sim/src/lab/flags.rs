@@ -21,7 +21,6 @@ const RESERVED: [&str; 10] = [
     "--background",
 ];
 
-/// Rejects flags with which the lab could not work.
 pub(super) fn validate(options: &LabOptions, flags: &[String]) -> Result<(), LabError> {
     for flag in flags {
         let (name, value) = flag.split_once('=').unwrap_or((flag, ""));

@@ -31,7 +31,6 @@ const LONGEST_SOCKET: usize = 107;
 /// Timeout of a start command. On an idle machine it returns within two seconds.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The purpose of a new namespaced host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Role {
     /// Runs a node from the beginning.
@@ -51,7 +50,6 @@ pub fn machines_can_be_made() -> Result<(), LabError> {
     Tools::find().map(drop)
 }
 
-/// Checks, before anything is created, that this machine can create the requested hosts in `dir`.
 pub(super) fn check_requirements(options: &LabOptions, dir: &Path) -> Result<(), LabError> {
     if matches!(options.hosts, Hosts::Processes) {
         return Ok(());
@@ -208,7 +206,6 @@ impl Lab {
         machine.start_sshd(tools, address)
     }
 
-    /// Writes the stand-in programs under `/usr/bin`, which are the same on all hosts.
     fn prepare_programs(&self) -> io::Result<()> {
         let root = self.info.dir.join("files");
         // These programs contain neither a host's address nor its role, so any will do.
@@ -326,7 +323,6 @@ impl Lab {
         Ok(())
     }
 
-    /// Returns the directory through which namespaced hosts reach the simulator's process.
     pub(super) fn hub(&self) -> Option<Hub> {
         self.info.net.as_ref().map(|_| Hub { dir: self.info.dir.join("hub"), seen_as: HUB.into() })
     }

@@ -98,7 +98,6 @@ const STATE_FILE: &str = "lab.json";
 #[derive(Debug)]
 pub struct Lab {
     info: LabInfo,
-    /// Set by the caller to cancel the creation of the lab.
     cancel: Arc<AtomicBool>,
 }
 
@@ -334,7 +333,6 @@ impl Lab {
         }
     }
 
-    /// Fails if the caller has cancelled. Called between the steps of creating a lab.
     fn check_cancelled(&self) -> Result<(), LabError> {
         if self.cancel.load(Ordering::Relaxed) { Err(LabError::Cancelled) } else { Ok(()) }
     }
@@ -397,7 +395,6 @@ fn loopback_address(port: u16) -> Address {
     Address::new(format!("127.0.0.1:{port}"))
 }
 
-/// Returns a function for `map_err` that names the operation that failed.
 fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> LabError {
     let what = what.into();
     move |source| LabError::Io { what, source }
@@ -423,12 +420,10 @@ fn listen_flag(host: &LabHost) -> String {
     format!("--listen-addr={}", host.address)
 }
 
-/// Returns the flag by which a SQL command reaches a host.
 fn host_flag(host: &LabHost) -> String {
     format!("--host={}", host.sql_address)
 }
 
-/// Converts the result of deleting one of the lab's files. It is no error if the file was already gone.
 fn ignore_not_found(removed: io::Result<()>) -> Result<(), LabError> {
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("what the lab made")(error)),

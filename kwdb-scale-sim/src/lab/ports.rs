@@ -19,7 +19,6 @@ const LOWEST_PORT: u16 = 10_240;
 
 /// A block of ports, reserved until this value is dropped.
 pub(super) struct Block {
-    /// The block's first port.
     pub(super) first: u16,
     /// `None` if the lock file belongs to another user.
     lock: Option<File>,
@@ -111,7 +110,6 @@ pub(super) fn spare(block: u16, index: usize) -> Option<u16> {
     u16::try_from(index).ok().filter(|index| *index < 10).map(|index| block + BLOCK_SIZE - 1 - index)
 }
 
-/// Returns `true` if nothing listens on the port.
 pub(super) fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }

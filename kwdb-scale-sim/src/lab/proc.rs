@@ -12,7 +12,6 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const POLL: Duration = Duration::from_millis(10);
 
-/// A handle on a running process.
 #[derive(Debug)]
 pub(super) struct Process {
     pid: Pid,
@@ -92,7 +91,6 @@ pub(super) fn arguments(pid: u32) -> Vec<String> {
     text.split(|byte| *byte == 0).map(|argument| String::from_utf8_lossy(argument).into_owned()).collect()
 }
 
-/// Exit code and output of a command.
 #[derive(Debug)]
 pub(super) struct Output {
     pub(super) code: Option<i32>,

@@ -170,7 +170,6 @@ impl Lab {
         Ok(())
     }
 
-    /// Runs `kwbase init` on a host's node.
     fn init_cluster(&self, host: &LabHost, deadline: Instant) -> Result<(), LabError> {
         let rpc_flag = format!("--host={}", host.address);
         let name_flags = host.extra_flags.iter().filter(|flag| flag.starts_with("--cluster-name="));
@@ -343,7 +342,6 @@ impl Lab {
         Ok(text.lines().filter(|line| line.ends_with(",true,true")).count())
     }
 
-    /// Creates the table `app.kv` with this many ranges.
     fn create_table(&self, ranges: u32, deadline: Instant) -> Result<(), LabError> {
         if !self.info.real {
             let address = LabAddress::read(&self.info.dir).map_err(io_error("lab"))?;
@@ -425,7 +423,6 @@ impl Lab {
         self.kwbase(&["sql", "--format=csv", &host_flag(first), "-e", statement], time_left(deadline))
     }
 
-    /// Polls until `is_done` returns `true`. At the deadline, fails with `timeout_message`.
     fn wait_until(
         &self,
         deadline: Instant,
@@ -487,7 +484,6 @@ fn shell_quote(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }
 
-/// Returns the time until the deadline, but at least a second.
 fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_secs(1))
 }

@@ -28,7 +28,6 @@ pub(crate) struct Installed {
     is_half_done: bool,
     /// Temporary files are left behind.
     has_leftovers: bool,
-    /// The next installation will be interrupted.
     interrupts_next: bool,
     /// The certificate directory exists because an installation created it.
     has_new_directory: bool,
@@ -66,7 +65,6 @@ impl Installed {
     }
 }
 
-/// Which certificates a host has.
 #[derive(Clone, Copy, Debug)]
 struct HeldCertificates {
     node: bool,
@@ -89,7 +87,6 @@ impl HeldCertificates {
         !self.node && !self.root
     }
 
-    /// Returns a message for each missing certificate.
     fn faults(self) -> Vec<String> {
         let mut faults = Vec::new();
         if !self.node {

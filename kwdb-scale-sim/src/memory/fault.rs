@@ -130,7 +130,6 @@ impl<T: ?Sized> Faulty<T> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).get(&call).copied().unwrap_or(0)
     }
 
-    /// Counts a call, and returns its number.
     fn count_call(&self, call: Call) -> u32 {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(call).or_default();
@@ -171,7 +170,6 @@ struct PendingFaults {
 }
 
 impl PendingFaults {
-    /// Returns the result of the call, unless its answer is to be lost.
     fn end_call<R>(self, result: Result<R, PortError>) -> Result<R, PortError> {
         match self.lost_answer {
             Some(kind) => Err(injected_error(self.call, kind)),
@@ -180,7 +178,6 @@ impl PendingFaults {
     }
 }
 
-/// Runs `$act` with the faults that are configured for `$call`.
 macro_rules! with_faults {
     ($self:ident, $call:ident, $act:expr) => {{
         let pending = $self.begin_call(Call::$call)?;

@@ -39,7 +39,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The real time after which a call counts as hung, however far away its deadline is.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
-/// Returns a fake process id for the model's process `number`.
 pub(super) fn pid(number: u64) -> u32 {
     1000 + number as u32
 }
@@ -80,7 +79,6 @@ impl SimClock {
         &self.0
     }
 
-    /// Returns `true` while a call waits for an answer that will never come.
     fn has_silent_calls(&self) -> bool {
         self.world().silent_calls().load(Ordering::Relaxed) > 0
     }

@@ -70,7 +70,6 @@ struct Holder {
     is_asked_to_pause: bool,
 }
 
-/// What a machine wants the lock for.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum LockPurpose {
     Operation,

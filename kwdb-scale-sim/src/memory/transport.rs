@@ -34,7 +34,6 @@ impl Output {
         Self { stdout, stderr: String::new(), exit_code: Some(0) }
     }
 
-    /// Returns the output of a quit script that leaves the node running.
     fn declined_quit(reason: &str) -> Self {
         Self::success(format!("kwdb-scale {reason}\nkwdb-scale end\n"))
     }
@@ -181,7 +180,6 @@ fn word_at(words: &[String], position: usize) -> &str {
     words.get(position).map_or("", String::as_str)
 }
 
-/// Cuts a text to at most `limit` bytes, without splitting a character.
 fn cut_to(mut text: String, limit: usize) -> String {
     while text.len() > limit {
         text.pop();
@@ -202,7 +200,6 @@ fn field<'a>(table: &'a str, node: &str, name: &str) -> Option<&'a str> {
     row.rsplit(',').nth(from_right)
 }
 
-/// A supported program with its arguments.
 enum Program<'a> {
     Kwbase(&'a [String]),
     Inspect(&'a [String]),

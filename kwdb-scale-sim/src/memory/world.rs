@@ -33,7 +33,6 @@ enum Trigger {
     When(Condition),
 }
 
-/// Interval at which the script's conditions are evaluated.
 const CONDITION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A machine on which a node may run.
@@ -127,7 +126,6 @@ impl SimHost {
         host
     }
 
-    /// Returns the RPC, SQL and HTTP addresses that are set for its node.
     pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
         [Some(&self.address), self.sql_address.as_ref(), self.http_address.as_ref()].into_iter().flatten()
     }
@@ -290,12 +288,10 @@ impl World {
         Arc::clone(&self.inner.cluster)
     }
 
-    /// Returns the counter of unanswered requests to replicate queues.
     pub(super) fn pending_enqueues(&self) -> &AtomicUsize {
         &self.inner.pending_enqueues
     }
 
-    /// Returns the counter of calls that wait for an answer which never comes.
     pub(super) fn silent_calls(&self) -> &AtomicUsize {
         &self.inner.silent_calls
     }
@@ -367,7 +363,6 @@ impl World {
         });
     }
 
-    /// Runs and removes each scripted event that is due.
     fn run_script(&self, now: Timestamp) {
         loop {
             let mut script = lock(&self.inner.script);
@@ -503,7 +498,6 @@ impl World {
         }
     }
 
-    /// Reads or changes the state of the installation of certificates on a host.
     pub(crate) fn with_installation<R>(&self, host: &HostName, edit: impl FnOnce(&mut Installed) -> R) -> R {
         edit(lock(&self.inner.certificates).entry(host.clone()).or_default())
     }

@@ -13,7 +13,6 @@ use super::state::{ROUTINE_PRIORITY, Range, Store};
 use super::time::nanos;
 use super::zones::Constraint;
 
-/// The next action that a range needs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Action {
     None,
@@ -44,7 +43,6 @@ impl Action {
     }
 }
 
-/// Who has a range processed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Initiator {
     /// The replicate queue of the leaseholder.
@@ -63,7 +61,6 @@ impl Initiator {
     }
 }
 
-/// The outcome of one action on a range.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Processed {
     CopyStarted,
@@ -217,7 +214,6 @@ impl Cluster {
         Processed::CopyStarted
     }
 
-    /// Picks the source and the target of a move that improves the balance.
     fn pick_rebalance(&mut self, range: usize) -> Option<(StoreId, StoreId)> {
         let (from, targets) = self.rebalance_targets(range)?;
         let to = self.pick_emptier_of_two(&targets)?;
@@ -276,7 +272,6 @@ impl Cluster {
             .collect()
     }
 
-    /// Returns the voters that have this status, as `viewer` sees them.
     fn voters_seen_as(
         &self,
         range: &Range,
@@ -317,7 +312,6 @@ impl Cluster {
         Processed::NothingCopied
     }
 
-    /// Returns the range's next action, as its leaseholder sees it.
     pub(crate) fn next_action(&self, range: usize) -> Action {
         let holder = self.leaseholder_of(range);
         holder.map_or(Action::None, |holder| self.next_action_seen_by(range, holder))
@@ -391,7 +385,6 @@ impl Cluster {
         free_nodes.len() < 2
     }
 
-    /// Returns the number of replicas on a store.
     fn load_of(&self, store: StoreId) -> usize {
         self.store(store).map_or(0, |store| store.replicas.len())
     }

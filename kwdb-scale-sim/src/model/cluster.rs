@@ -207,7 +207,6 @@ impl Cluster {
         self.mode.as_ref()
     }
 
-    /// Returns `true` once a first node has founded the cluster, and so given it a start mode.
     pub(crate) fn is_initialised(&self) -> bool {
         self.mode.is_some()
     }
@@ -216,7 +215,6 @@ impl Cluster {
         time::to_timestamp(self.config.base_time, at)
     }
 
-    /// Schedules an event after a random delay between two bounds.
     pub(crate) fn schedule_after(&mut self, delay: (Duration, Duration), event: Event) {
         let at = self.now + self.rng.between(delay);
         self.events.push(at, event);
@@ -227,7 +225,6 @@ impl Cluster {
         self.members.get((node.0 as usize).checked_sub(1)?)
     }
 
-    /// Looks up a member to change it. Node ids count from 1, in the order of joining.
     pub(crate) fn member_mut(&mut self, node: NodeId) -> Option<&mut Member> {
         self.members.get_mut((node.0 as usize).checked_sub(1)?)
     }
@@ -237,7 +234,6 @@ impl Cluster {
         self.stores.get(store.0.checked_sub(self.config.first_store_id)? as usize)
     }
 
-    /// Looks up a store to change it. Store ids count up from the configured first one.
     pub(crate) fn store_mut(&mut self, store: StoreId) -> Option<&mut Store> {
         self.stores.get_mut(store.0.checked_sub(self.config.first_store_id)? as usize)
     }
@@ -337,7 +333,6 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if `process` has joined as a node and does not hang.
     pub(crate) fn is_working_node(&self, process: usize) -> bool {
         self.processes.get(process).is_some_and(|process| process.runs_as_node() && !process.hangs())
     }

@@ -193,7 +193,6 @@ impl Cluster {
         }
     }
 
-    /// The rows of `kwdb_internal.zones`.
     pub(crate) fn zone_rows(&self) -> Vec<ZoneRow> {
         let mut rows: Vec<ZoneRow> =
             self.zones.iter().map(|(target, zone)| self.zone_row(target, zone)).collect();
@@ -257,7 +256,6 @@ impl Cluster {
     }
 }
 
-/// The two forms of a setting's value.
 struct SettingValue {
     /// As `SHOW CLUSTER SETTING` prints it.
     shown: String,

@@ -25,7 +25,6 @@ const QUEUES: [&str; 9] = [
 /// How often a run starts again after a queue has displaced its snapshot.
 const MAX_RETRIES: u32 = 5;
 
-/// The error message of a run that has succeeded.
 const NO_ERROR: String = String::new();
 
 /// An `EnqueueRange` request.

@@ -16,7 +16,6 @@ impl Cluster {
         self.attributes.insert(address.clone(), attributes.iter().map(|&name| name.to_owned()).collect());
     }
 
-    /// Returns the flags with which a process would start at an RPC address.
     pub(crate) fn start_flags(&self, address: &Address) -> SharedFlags {
         self.start_flags.get(address).cloned().unwrap_or_default()
     }

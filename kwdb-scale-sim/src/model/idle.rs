@@ -57,7 +57,6 @@ impl Cluster {
         }
     }
 
-    /// Starts an election if the range is asleep.
     pub(crate) fn wake_range(&mut self, range: usize) {
         if let Some(touched) = self.ranges.get_mut(range)
             && touched.activity == Activity::Asleep

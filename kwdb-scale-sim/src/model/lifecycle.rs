@@ -91,7 +91,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the node whose data is in a store directory.
     fn node_on_disk(&self, store: &str) -> Option<NodeId> {
         let (node, _) = self.disks.get(store)?.identity?;
         Some(node)
@@ -316,7 +315,6 @@ impl Cluster {
         }
     }
 
-    /// The stores of the node that a process runs as.
     pub(crate) fn stores_of(&self, process: usize) -> Vec<StoreId> {
         let node = self.node_run_by(process);
         node.and_then(|node| self.member(node)).map(|member| member.stores.clone()).unwrap_or_default()
@@ -539,7 +537,6 @@ impl Cluster {
         }
     }
 
-    /// Ends a process with this code and last output, unless it has already ended.
     pub(crate) fn exit(&mut self, process: usize, code: i32, message: String) {
         let now = self.now;
         let stores = self.stores_of(process);

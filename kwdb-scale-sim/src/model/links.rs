@@ -16,7 +16,6 @@ use super::state::Process;
 use super::time::nanos;
 use super::types::{MarkChange, Phase, QueryError};
 
-/// The index of the range that holds the liveness records.
 const LIVENESS_RANGE: usize = 1;
 /// The time from a heal until a call that was held up arrives.
 const RETRANSMISSION: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
@@ -92,7 +91,6 @@ impl Cluster {
         })
     }
 
-    /// Returns `true` if the operator's packets to the host with this RPC address are dropped.
     pub(crate) fn is_host_hidden_from_operator(&self, address: &Address) -> bool {
         self.network.cut.contains_key(&Link::Host(address.clone()))
     }

@@ -32,7 +32,6 @@ pub enum Link {
     Split(Vec<Address>),
 }
 
-/// The links that are cut, and the calls that they hold up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
     /// Each link has the addresses of the nodes that it cuts off.

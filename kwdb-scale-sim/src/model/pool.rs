@@ -19,7 +19,6 @@ pub(crate) enum StoreStatus {
     Unknown,
     /// Its node is marked as decommissioning. It counts as live.
     Leaving,
-    /// Live.
     Available,
 }
 

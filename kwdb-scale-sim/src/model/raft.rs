@@ -22,7 +22,6 @@ const LOG_KEPT: Duration = Duration::from_secs(10);
 /// The time that a restarted node takes to replay logs.
 const REPLAY_TIME: Duration = Duration::from_secs(1);
 
-/// How a replica gets the writes that it has missed.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum CatchUp {
     FromLog,
@@ -98,14 +97,12 @@ impl Cluster {
         times
     }
 
-    /// Returns `true` if the range's replica on `store` has yet to catch up.
     pub(super) fn lags(&self, range: &Range, store: StoreId) -> bool {
         self.store(store)
             .and_then(|store| store.catches_up_at.get(&range.id))
             .is_some_and(|at| *at > self.now)
     }
 
-    /// Returns the voters that run and have caught up.
     fn current_voters(&self, range: &Range) -> impl Iterator<Item = StoreId> {
         range.voters.iter().copied().filter(|store| self.store_up(*store) && !self.lags(range, *store))
     }

@@ -292,7 +292,6 @@ impl Cluster {
         }
     }
 
-    /// Keeps a store from being chosen for new replicas for a while.
     fn throttle(&mut self, store: StoreId) {
         let until = self.now + nanos(THROTTLED_FOR);
         if let Some(store) = self.store_mut(store) {
@@ -408,7 +407,6 @@ impl Cluster {
         }
     }
 
-    /// Recomputes a range's contribution to the gauges.
     pub(crate) fn update_gauges(&mut self, range_index: usize) {
         let new = self.gauge_entry(range_index);
         let Some(range) = self.ranges.get_mut(range_index) else { return };

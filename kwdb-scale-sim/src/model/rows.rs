@@ -154,7 +154,6 @@ impl Cluster {
         MoveRow { range: self.range_row(range), lease_store: range.leaseholder, bytes: Some(range.bytes) }
     }
 
-    /// Lists the sizes of each store that has written its status.
     fn size_rows(&self) -> Rows {
         let mut rows = Vec::new();
         for status in self.store_rows() {
@@ -422,7 +421,6 @@ fn first_by_key<'a, K: Ord>(
     ranges
 }
 
-/// Returns the table id in a key such as `/Table/78/1`.
 fn table_of_key(key: &str) -> Option<u64> {
     key.strip_prefix("/Table/")?.split('/').next()?.parse().ok()
 }

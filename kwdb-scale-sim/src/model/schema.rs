@@ -68,7 +68,6 @@ impl NewRange {
     }
 }
 
-/// Where a new range has its replicas and its lease.
 #[derive(Default)]
 struct Placement {
     voters: Vec<StoreId>,
@@ -118,7 +117,6 @@ impl Cluster {
         Ok(id)
     }
 
-    /// Adds the ranges of each partition of a new table, whose index is `table`.
     fn add_table_ranges(&mut self, table: usize, table_id: u64, spec: &TableSpec) {
         // New ranges stay on the stores of their neighbour, as after a split. Only a single-replica cluster
         // spreads those of a time-series table over its nodes.

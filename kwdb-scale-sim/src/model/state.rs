@@ -60,12 +60,10 @@ impl Process {
         matches!(self.phase, Phase::Serving | Phase::Draining)
     }
 
-    /// Returns `true` if the process is frozen, or waits for its disk.
     pub(crate) fn hangs(&self) -> bool {
         self.frozen || self.stalled
     }
 
-    /// Returns `true` if a cut link separates the process from the other nodes.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.stale_gossip.is_some()
     }
@@ -75,7 +73,6 @@ impl Process {
     }
 }
 
-/// One liveness record.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Liveness {
     pub(crate) epoch: i64,
@@ -106,7 +103,6 @@ pub(crate) struct Member {
     pub(crate) status: Vec<StoreRow>,
 }
 
-/// One store.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     pub(crate) id: StoreId,
@@ -176,7 +172,6 @@ impl Store {
         }
     }
 
-    /// Returns the bytes of its replicas, and of the old files that are not yet freed.
     pub(crate) fn disk_bytes(&self, now: Nanos) -> u64 {
         let kept = self.old_files.iter().filter(|files| files.freed_at > now);
         self.bytes + kept.map(|files| files.bytes).sum::<u64>()
@@ -285,7 +280,6 @@ pub(crate) struct GaugeEntry {
     pub(crate) is_unavailable: bool,
 }
 
-/// One range.
 #[derive(Clone, Debug)]
 pub(crate) struct Range {
     pub(crate) id: u64,
@@ -312,7 +306,6 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    /// Returns the stores of the voters, and then those of the learners.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = StoreId> {
         self.voters.iter().chain(&self.learners).copied()
     }
@@ -331,7 +324,6 @@ impl Range {
     }
 }
 
-/// One table.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     pub(crate) id: u64,

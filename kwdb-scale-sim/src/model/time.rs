@@ -11,7 +11,6 @@ pub(crate) type Nanos = u64;
 
 pub(crate) const MILLISECOND: Nanos = 1_000_000;
 
-/// The length of `duration` in nanoseconds.
 pub(crate) fn nanos(duration: Duration) -> Nanos {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -36,7 +35,6 @@ impl Rng {
         Self(seed)
     }
 
-    /// Returns the next random number, by splitmix64: adds its constant to the state, and scrambles that.
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
@@ -47,7 +45,6 @@ impl Rng {
         spread(self.next(), low, high)
     }
 
-    /// Shuffles `items` randomly.
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             let drawn = self.next() % (last as u64 + 1);
@@ -112,7 +109,6 @@ impl<E: Eq> Queue<E> {
         self.heap.push(Reverse(Item { at, order: self.order, event }));
     }
 
-    /// The next event, if it is due by `until`.
     pub(crate) fn pop_due(&mut self, until: Nanos) -> Option<(Nanos, E)> {
         if self.heap.peek().is_none_or(|Reverse(item)| item.at > until) {
             return None;

@@ -257,7 +257,6 @@ impl fmt::Display for RpcError {
 
 impl std::error::Error for RpcError {}
 
-/// What a call does to the decommissioning mark of its nodes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum MarkChange {
     Decommission,

@@ -52,7 +52,6 @@ pub(crate) async fn wait_for_phase(phase: &mut watch::Receiver<Phase>, least: Ph
 
 /// The node behind a SQL port.
 pub(crate) trait Handler: Send + Sync + 'static {
-    /// Returns a channel with the stage of the node's shutdown.
     fn phase(&self) -> watch::Receiver<Phase>;
 
     /// Completes once the node can look up users. While it waits for `init` or has no quorum, the connection
@@ -62,10 +61,8 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// Returns `true` if the user exists and the password, if given, is correct.
     fn authenticate(&self, user: &str, password: Option<&str>) -> bool;
 
-    /// Returns `true` if the user has the admin role.
     fn is_admin(&self, user: &str) -> bool;
 
-    /// Called when a session begins a transaction.
     fn transaction_began(&self);
 
     /// Called when a session ends a transaction, or disconnects during one.
@@ -75,7 +72,6 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn query(&self, user: &str, sql: &str) -> impl Future<Output = Result<Reply, SqlError>> + Send;
 }
 
-/// A stream of bytes in both directions.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
@@ -130,13 +126,11 @@ pub(crate) fn certificate_user<S>(stream: &TlsStream<S>) -> Option<String> {
     certs::common_name(certificate)
 }
 
-/// Returns the value of a start-up parameter, which is empty if the client has not sent it.
 fn parameter_value<'a>(parameters: &'a [(String, String)], wanted: &str) -> &'a str {
     let found = parameters.iter().find(|(name, _)| name == wanted);
     found.map_or("", |(_, value)| value.as_str())
 }
 
-/// The way in which a client authenticates.
 enum Access {
     /// An insecure cluster: any user that exists.
     Trust,
@@ -160,7 +154,6 @@ impl<S: Stream, H: Handler> Session<S, H> {
         Self { stream, handler, parameters, user, status: TransactionStatus::Idle }
     }
 
-    /// Admits and authenticates the client, and then serves it.
     async fn run(mut self, access: Access) -> io::Result<()> {
         let mut phase = self.handler.phase();
         if *phase.borrow() >= Phase::Refusing {
@@ -234,7 +227,6 @@ impl<S: Stream, H: Handler> Session<S, H> {
         self.status != TransactionStatus::Idle
     }
 
-    /// Changes the status, and tells the handler if a transaction begins or ends.
     fn set_status(&mut self, status: TransactionStatus) {
         let was_in_transaction = self.in_transaction();
         self.status = status;
@@ -326,7 +318,6 @@ impl<S: Stream, H: Handler> Session<S, H> {
         Ok((tag == PASSWORD).then(|| wire::body_text(&body)))
     }
 
-    /// Tells the client that it is logged in, and sends the server's parameters.
     async fn greet(&mut self) -> io::Result<()> {
         let mut out = Out::default();
         out.authentication_ok();
@@ -361,7 +352,6 @@ impl<S: Stream, H: Handler> Session<S, H> {
         self.stream.flush().await
     }
 
-    /// Sends the error and closes the connection.
     async fn fail(mut self, error: SqlError) -> io::Result<()> {
         let mut out = Out::default();
         out.error(&error);

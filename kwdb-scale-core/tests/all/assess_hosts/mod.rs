@@ -34,7 +34,6 @@ const STORE: &str = "/data/n6";
 /// Stands in a table where other cases have the words of the expected refusal.
 const ACCEPTED: Option<&str> = None;
 
-/// Returns the fact that an inspection has looked for something, and that it does not exist.
 fn absent<T>() -> Fact<Option<T>> {
     Fact::Known(None)
 }
@@ -117,7 +116,6 @@ impl Scene {
         assess(&self.observe(), &self.cluster.request(operation), &Policy::default())
     }
 
-    /// Returns the first finding of `check`.
     fn finding(&self, operation: Goal, check: &str) -> Option<Finding> {
         self.assess(operation).findings.into_iter().find(|finding| finding.check == check)
     }
@@ -178,7 +176,6 @@ fn assert_contains_all(text: &str, phrases: &[&str]) {
     }
 }
 
-/// Asserts that there is exactly one refusal, which contains `expected`, or none if none is expected.
 #[track_caller]
 fn assert_refusal(refusals: &[String], expected: Option<&str>) {
     match expected {
@@ -203,7 +200,6 @@ fn suitable_machines_cause_no_warning() {
     }
 }
 
-/// Returns a unit that starts its node as the user kaiwudb.
 fn inactive_unit() -> Unit {
     Unit {
         active: "inactive".into(),
@@ -222,7 +218,6 @@ fn new_host_configuration() -> Described {
     Described { stores: vec![STORE.into()], address: Some(address(NEW_HOST)), ..Described::default() }
 }
 
-/// Returns a start command that fits the new host's configuration, with this `--join` list.
 fn start_line_joining(addresses: &[&str]) -> Option<StartLine> {
     let join = addresses.iter().copied().map(Address::new).collect();
     Some(StartLine {
@@ -235,7 +230,6 @@ fn start_line_joining(addresses: &[&str]) -> Option<StartLine> {
     })
 }
 
-/// Returns the facts of a working `deploy.sh` installation, after applying `change`.
 fn deploy_script_with(change: impl Fn(&mut ScriptFacts)) -> Option<Fact<ScriptFacts>> {
     let mut facts = ScriptFacts {
         unusable: vec![],

@@ -57,7 +57,6 @@ fn refuses_a_new_host_with_conflicting_ports() {
     );
 }
 
-/// Returns a scene in which the first connection from a host to `service` has this result.
 fn scene_with_connection_from(from: u32, service: Service, state: Fact<PortState>) -> Scene {
     let mut scene = Scene::five_members();
     let connection =

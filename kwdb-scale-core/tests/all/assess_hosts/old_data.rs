@@ -16,7 +16,6 @@ use crate::support::{Cluster, address, assess, host, plan, scale_out};
 const OLD_HOST: u32 = 5;
 const NO_CLEARING_REQUESTED: OldData = OldData::Refuse;
 
-/// Returns a scene in which node 5 was removed, and its data is still on its host.
 fn scene_with_node_5_removed() -> Scene {
     let mut scene = Scene::five_members();
     scene.cluster.remove(5);
@@ -24,7 +23,6 @@ fn scene_with_node_5_removed() -> Scene {
     scene
 }
 
-/// Returns the store of the removed node 5.
 fn old_store(scene: &mut Scene) -> &mut StoreFacts {
     &mut scene.cluster.host_mut(5).stores[0]
 }
@@ -49,7 +47,6 @@ fn scale_out_findings(scene: &Scene, node: u32, old_data: OldData) -> Vec<Findin
     assess(&scene.observe(), &request, &Policy::default()).findings
 }
 
-/// Returns the text of the `host-store-empty` findings for a scale-out by one host.
 fn store_objections(scene: &Scene, node: u32, old_data: OldData) -> String {
     let findings = scale_out_findings(scene, node, old_data);
     let of_store = findings.iter().filter(|f| f.check == "host-store-empty");
@@ -208,7 +205,6 @@ fn an_old_store_is_not_cleared_if_its_mounts_are_unknown() {
     }
 }
 
-/// The new host's store has the file `precious`, which is not KWDB's.
 #[test]
 fn no_option_clears_a_store_that_has_only_foreign_files() {
     let mut scene = Scene::five_members();
@@ -273,12 +269,10 @@ fn suggests_deleting_the_files_of_a_mount_point_only_if_all_are_kwdbs() {
     assert!(text.contains("not KWDB's") && !suggests_clearing(&text), "{text}");
 }
 
-/// Returns `true` if the text suggests moving or deleting the data.
 fn suggests_clearing(text: &str) -> bool {
     [Choice::MoveOldData, Choice::DeleteOldData].iter().any(|choice| text.contains(choice.words()))
 }
 
-/// Returns the findings about the old data of host 5.
 fn old_data_findings(scene: &Scene, old_data: OldData) -> Vec<Finding> {
     let mut findings = scale_out_findings(scene, OLD_HOST, old_data);
     findings.retain(|f| f.check == "host-store-empty" || f.check == "old-data");

@@ -214,7 +214,6 @@ fn refuses_a_unit_with_another_certificate_directory_even_before_certificates_ex
     assert_refusal(&owner_findings, Some("--certs-dir=/certs"));
 }
 
-/// Returns a scene in which a unit starts the new node, whose store has these permissions.
 fn new_unit_with_store(mode: u32, owner: &str, group: &str) -> Scene {
     let mut scene = Scene::five_members();
     scene.cluster.host_mut(NEW_HOST).by_service = true;
@@ -388,7 +387,6 @@ fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
     }
 }
 
-/// Returns a scene in which `change` was applied to the machine and the process of node 5.
 fn leaving_node_with(change: impl FnOnce(&mut Machine, &mut NodeProcess)) -> Scene {
     let mut scene = Scene::five_members();
     let mut process = process("/data/n5");

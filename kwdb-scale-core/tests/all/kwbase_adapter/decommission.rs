@@ -31,7 +31,6 @@ async fn runs_decommission_on_the_gateways_host() {
     assert_eq!(marked, [marked_with_replicas(NodeId(4), 54), marked_with_replicas(NodeId(5), 3)]);
 }
 
-/// The recording shows node 4 marked, with no replicas.
 #[tokio::test]
 async fn parses_recorded_decommission_output() {
     let mut mock = MockHostTransport::new();
@@ -47,7 +46,6 @@ async fn parses_recorded_decommission_output() {
     assert_eq!(nodes, [marked_with_replicas(NodeId(4), 0)]);
 }
 
-/// The recording shows node 4 recommissioned, with 48 replicas.
 #[tokio::test]
 async fn parses_recorded_recommission_output() {
     let mut mock = MockHostTransport::new();

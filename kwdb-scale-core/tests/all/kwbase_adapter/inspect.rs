@@ -21,7 +21,6 @@ const NO_CERTS_DIR: &str = "";
 const NO_CA_KEY: &str = "";
 const STORE_COUNT: &str = "1";
 
-/// Expects the single command that inspects a host, and replies with `answer`.
 fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
     mock.expect_run()
         .withf(|host, command| {
@@ -200,7 +199,6 @@ fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
     Kwbase::new(Arc::new(mock), [inside]).unwrap()
 }
 
-/// The default HTTP port of a node.
 const HTTP_PORT: u16 = 8080;
 const END_RECORD: &str = "E";
 

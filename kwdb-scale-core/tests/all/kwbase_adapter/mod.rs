@@ -28,7 +28,6 @@ fn host(name: &str) -> KwbaseHost {
     host
 }
 
-/// Returns an adapter for the hosts n1 and n4.
 fn kwbase(transport: MockHostTransport) -> Kwbase<MockHostTransport> {
     Kwbase::new(Arc::new(transport), ["n1", "n4"].map(host)).unwrap()
 }
@@ -94,7 +93,6 @@ fn recorded_output(name: &str) -> CommandOutput {
     exited(code.trim().parse().unwrap(), stdout, stderr)
 }
 
-/// Expects the command `line` on the host `on`, and replies with `answer`.
 fn expect_run(mock: &mut MockHostTransport, on: &'static str, line: &'static str, answer: CommandOutput) {
     mock.expect_run()
         .withf(move |host: &HostName, command: &Command| {

@@ -16,7 +16,6 @@ fn start_request() -> StartNode {
     }
 }
 
-/// Expects the commands that prepare a start, and makes the start itself return `spawned`.
 fn expect_start(mock: &mut MockHostTransport, spawned: Spawned) {
     expect_run(mock, "n4", "kwbase version", succeeded(VERSION));
     mock.expect_put()

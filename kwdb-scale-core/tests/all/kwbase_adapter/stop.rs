@@ -14,7 +14,6 @@ use super::{
     marked_with_replicas, progress_table, recorded_output, reply, succeeded, unmarked_with_replicas,
 };
 
-/// Returns a request to stop node 4 on host n4, through node 1 on host n1.
 fn stop_request() -> StopNode {
     StopNode {
         node: NodeId(4),
@@ -183,7 +182,6 @@ async fn stop_quits_a_node_that_is_confirmed_as_marked_and_empty() {
 const NODE_PORT: u16 = 26257;
 const OTHER_PORT: u16 = 8080;
 
-/// Returns the output of inspecting a host that listens only on `port`.
 fn host_listening_on(port: u16) -> CommandOutput {
     succeeded(&reply(&["T", &listener(port), "Kproc-looked yes", "E"]))
 }
@@ -192,7 +190,6 @@ fn unreachable_host() -> Result<CommandOutput, PortError> {
     Err(PortError::new(PortErrorKind::Unreachable, "no"))
 }
 
-/// Stops node 4, given the output of `kwbase quit` on n1 and the result of inspecting n4.
 async fn stop_given(
     quit: CommandOutput,
     inspection: Result<CommandOutput, PortError>,
@@ -208,7 +205,6 @@ fn connection_refused() -> CommandOutput {
     recorded_output("27-http-drain/06-quit-again-5-down.txt")
 }
 
-/// `stop_given` stops node 4, given the output of `kwbase quit` and the result of inspecting the node's host.
 #[tokio::test]
 async fn stop_succeeds_if_the_node_refuses_connections_and_its_host_shows_no_listener() {
     stop_given(connection_refused(), Ok(host_listening_on(OTHER_PORT))).await.unwrap();

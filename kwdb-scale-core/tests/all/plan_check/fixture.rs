@@ -207,7 +207,6 @@ impl Cluster {
         }
     }
 
-    /// Observes the cluster through node 1.
     pub(crate) fn observe(&self, hosts: BTreeMap<HostName, Fact<HostFacts>>) -> Observation {
         let ask = |gateway: u32, query: Query, rows: Rows| {
             let gateway = address(gateway);
@@ -268,7 +267,6 @@ pub(crate) fn gateway(n: u32) -> Gateway {
     Gateway { node: NodeId(n), address: address(n), sql_address: address(n), host: Some(host(n)) }
 }
 
-/// Returns the step in which host `n` starts with the nodes `others` in its `--join` list.
 pub(crate) fn join(n: u32, mode: &StartMode, others: &[u32]) -> Step {
     Step::Join {
         host: host(n),
@@ -293,19 +291,15 @@ impl World {
         self.plan.id = self.plan.content_id().unwrap();
     }
 
-    /// Returns the names of the rules that the plan violates.
     pub(crate) fn violated_rules(&self) -> BTreeSet<&'static str> {
         check(&self.plan, Some(&self.observation)).iter().map(|v| v.rule).collect()
     }
 
-    /// Formats all violations, for assertion messages.
     pub(crate) fn violations_text(&self) -> String {
         check(&self.plan, Some(&self.observation)).iter().map(|v| format!("\n  {v}")).collect()
     }
 }
 
-/// Builds a healthy cluster of `members` nodes, and a plan with these steps that adds the hosts `add` and
-/// removes the nodes `remove`.
 fn world(
     members: u32,
     mode: &StartMode,
@@ -371,8 +365,6 @@ fn world(
     world
 }
 
-/// Returns a plan's last step, which verifies the members that stay, the hosts that joined and the nodes that
-/// left.
 fn verify(members: &[u32], joined: &[u32], left: &[u32], finish: Finish) -> Step {
     Step::Verify {
         members: nodes(members),
@@ -382,7 +374,6 @@ fn verify(members: &[u32], joined: &[u32], left: &[u32], finish: Finish) -> Step
     }
 }
 
-/// Hosts h5 and h6 join four members.
 pub(crate) fn scale_out() -> World {
     let mode = StartMode::MultiReplica;
     let steps = vec![
@@ -423,7 +414,6 @@ pub(crate) fn come_back() -> World {
     world
 }
 
-/// Returns a CA that h1 and the operator trust.
 pub(crate) fn authority() -> AuthorityFacts {
     let fingerprint = "ab".repeat(32);
     let trusted = ["host h1", "the operator"].map(|who| (who.to_owned(), Fact::Known(fingerprint.clone())));
@@ -620,7 +610,6 @@ pub(crate) fn reach() -> World {
     world
 }
 
-/// Returns every valid plan in this file.
 pub(crate) fn all() -> Vec<(&'static str, World)> {
     vec![
         ("scale_out", scale_out()),

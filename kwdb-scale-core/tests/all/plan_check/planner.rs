@@ -22,7 +22,6 @@ use super::fixture::{
 use crate::property;
 use crate::support::plan;
 
-/// A fault or an unusual property of a cluster.
 #[derive(Clone, Debug)]
 enum Oddity {
     Dead(u32),
@@ -216,7 +215,6 @@ fn options() -> impl Strategy<Value = Options> {
     )
 }
 
-/// The parameters of a random cluster and of the request for it.
 #[derive(Clone, Debug)]
 struct Recipe {
     members: u32,
@@ -226,7 +224,6 @@ struct Recipe {
     options: Options,
 }
 
-/// Generates clusters of 3 to 8 nodes, each with up to `oddities` values of [`Oddity`].
 fn recipes_with_oddities(oddities: usize) -> impl Strategy<Value = Recipe> {
     let mode = prop_oneof![4 => Just(StartMode::MultiReplica), 1 => Just(StartMode::SingleReplica)];
     (3..9_u32, mode, prop::collection::vec(oddity(), 0..=oddities), operation(), options()).prop_map(
@@ -319,7 +316,6 @@ fn kind(plan: &Plan) -> &'static str {
     }
 }
 
-/// Asserts that the random cases have covered each of these kinds of plan, or refusals, often enough.
 #[track_caller]
 fn assert_each_seen_at_least(times: usize, kinds: &[&str], seen: &BTreeMap<String, usize>) {
     for &kind in kinds {

@@ -90,7 +90,6 @@ pub(super) fn sample_plans() -> Vec<Plan> {
     plans
 }
 
-/// Returns a cluster whose rows have unusual values and NULLs.
 fn unusual_cluster() -> fixture::Cluster {
     let mut cluster = fixture::Cluster::new(4, &StartMode::from("start-something-new"));
     cluster.jobs.push(JobRow {
@@ -149,7 +148,6 @@ fn sample_hosts() -> BTreeMap<kwdb_scale_core::topology::HostName, Fact<HostFact
     hosts
 }
 
-/// Returns a machine whose optional facts are filled in.
 fn complete_machine() -> facts::Machine {
     let mut complete = machine::machine("/data/n6");
     complete.certificates = Fact::Known(Some(machine::certificates(now(), &["n6"])));
@@ -204,7 +202,6 @@ fn complete_machine() -> facts::Machine {
     complete
 }
 
-/// Returns a machine with facts that are absent or unknown.
 fn bare_machine() -> facts::Machine {
     let mut bare = machine::machine("/data/n7");
     bare.addresses = Fact::unknown("the host has no /proc/net/fib_trie");

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 pub(super) const SCHEMA_NAMES: [&str; 4] = ["plan", "observation", "journal", "event"];
 
-/// Makes a validator reject properties that the schema does not list.
 const STRICT: bool = true;
 pub(super) const LENIENT: bool = false;
 
@@ -77,7 +76,6 @@ static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|
     validators
 });
 
-/// Returns the errors from validating `value` against the schema `name`.
 pub(super) fn faults(name: &str, value: &Value, strict: bool) -> Vec<String> {
     let errors = VALIDATORS[&(name, strict)].iter_errors(value);
     errors.map(|e| format!("{}: {e}", e.instance_path())).collect()

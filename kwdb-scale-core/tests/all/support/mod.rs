@@ -28,7 +28,6 @@ pub use planning::{assess, healthy_details, plan};
 /// Number of hosts in the inventory, regardless of the number of nodes.
 pub const HOSTS: u32 = 12;
 pub const GIB: u64 = 1 << 30;
-/// The capacity of every store.
 pub const STORE_CAPACITY: u64 = 100 * GIB;
 
 /// A cluster as rows.
@@ -56,9 +55,7 @@ pub struct Cluster {
     pub liveness_by_gateway: BTreeMap<u32, Vec<LivenessRow>>,
     pub cluster_id_by_gateway: BTreeMap<u32, ClusterId>,
     pub clock_offset_by_gateway: BTreeMap<u32, SignedDuration>,
-    /// How nodes are marked and stopped, if the test specifies that.
     pub means: Option<Means>,
-    /// Hosts on which a unit or a container owns the node's process.
     pub hosts_run_by_service: BTreeSet<HostName>,
 }
 
@@ -112,7 +109,6 @@ pub fn partition_zone(fields: &str) -> ZoneRow {
     partition_zone_with_factor(3, fields)
 }
 
-/// Like [`partition_zone`], with another replication factor.
 pub fn partition_zone_with_factor(factor: u32, fields: &str) -> ZoneRow {
     let target = "PARTITION a OF INDEX app.public.pt@primary".to_owned();
     ZoneRow {
@@ -261,7 +257,6 @@ impl Cluster {
         self.spread_with_factor(3);
     }
 
-    /// Like [`Self::spread_replicas`], with `default_factor` as the replication factor of `RANGE default`.
     pub fn spread_with_factor(&mut self, default_factor: u32) {
         self.zones[0] = range_zone(0, "default", default_factor);
         let nodes: Vec<u32> = self.liveness.iter().map(|l| l.node_id.0).collect();
@@ -379,7 +374,6 @@ impl Cluster {
         self.failing.push((format!("{gateway}:{query}"), error));
     }
 
-    /// Sets a cluster setting.
     pub fn set(&mut self, name: &str, value: &str) {
         self.settings.retain(|s| s.name != name);
         self.settings.push(setting(name, value));
@@ -407,7 +401,6 @@ impl Cluster {
         Reply { gateway: address(node), query, result }
     }
 
-    /// Returns the replies of all gateways, from which an observation is built.
     pub fn replies(&self) -> Vec<Reply> {
         let cluster_row = |node: u32| ClusterRow {
             cluster_id: self.cluster_id_by_gateway.get(&node).unwrap_or(&self.cluster_id).clone(),
@@ -449,18 +442,15 @@ impl Cluster {
     }
 }
 
-/// Returns an insecure host of which nothing is known yet.
 pub fn uninspected_host(node: u32) -> HostFacts {
     let secure = false;
     HostFacts::new(host(node), secure)
 }
 
-/// Returns a healthy host whose store and port are in use.
 pub fn member_host(node: u32) -> HostFacts {
     healthy_host(node, StoreContent::InUse(vec!["kwbase.start_mode".into()]), vec![address(node)])
 }
 
-/// Returns a healthy host whose store and port are free.
 pub fn free_host(node: u32) -> HostFacts {
     healthy_host(node, StoreContent::Absent, Vec::new())
 }
@@ -498,7 +488,6 @@ pub fn scale_in(nodes: &[u32]) -> Goal {
     Goal::ScaleIn { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
 }
 
-/// Returns the goal that `nodes` leave and `hosts` join.
 pub fn replace(nodes: &[u32], hosts: &[u32]) -> Goal {
     Goal::Replace {
         nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect(),
@@ -506,12 +495,10 @@ pub fn replace(nodes: &[u32], hosts: &[u32]) -> Goal {
     }
 }
 
-/// Returns the goal that exactly these hosts are members.
 pub fn reach(members: &[u32]) -> Goal {
     Goal::Reach { members: members.iter().map(|h| host(*h)).collect() }
 }
 
-/// Returns the distinct names of the checks with a finding of `severity`.
 pub fn checks_with(assessment: &Assessment, severity: Severity) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for finding in assessment.findings.iter().filter(|f| f.severity == severity) {

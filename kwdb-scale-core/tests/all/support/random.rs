@@ -42,7 +42,6 @@ pub enum Constraint {
     OneAt(u32),
 }
 
-/// The parameters of a random cluster, and the request for it.
 #[derive(Clone, Debug)]
 pub struct Spec {
     pub states: Vec<State>,
@@ -195,7 +194,6 @@ impl Spec {
         }
     }
 
-    /// Builds a healthy cluster, and then adds each fault of this specification.
     pub fn cluster(&self) -> Cluster {
         let n = self.nodes();
         let mut cluster = Cluster::with_stores_per_node(n, self.stores_per_node);

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use crate::idle_time::PATIENCE;
 
-/// Asks again until there is an answer.
 pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let start = Instant::now();
     loop {

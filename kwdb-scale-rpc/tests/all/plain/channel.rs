@@ -48,7 +48,6 @@ async fn one_channel_carries_many_concurrent_calls() {
     }
 }
 
-/// Runs the futures concurrently, and returns their results in order.
 async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut all: Vec<_> = all.map(Box::pin).collect();
     let mut done: Vec<Option<F::Output>> = all.iter().map(|_| None).collect();

@@ -178,7 +178,6 @@ async fn enqueue_on_every_node_reports_a_dead_one_as_unreachable() {
     assert!(down.text.starts_with("failed to dial into node 2 ("), "{down:?}");
 }
 
-/// Enqueues a range, and returns the response of its leaseholder.
 async fn enqueue_at_leaseholder(sim: &SimCluster, range: RangeId) -> Option<Enqueued> {
     let (of_leaseholder, _) = enqueue_on_every_node(sim, range).await;
     of_leaseholder

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::move_replicas_off;
 use crate::sim::{DEADLINE, SimCluster, fails, insecure};
 
-/// Returns a request to stop node `n`, with node 1 as the gateway.
 fn stop_request(sim: &SimCluster, n: usize) -> StopNode {
     let node = sim.via(n);
     StopNode { node: node.node, address: node.address, host: None, via: sim.via(1), deadline: DEADLINE }

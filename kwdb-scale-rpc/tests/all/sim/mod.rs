@@ -27,7 +27,6 @@ impl SimCluster {
         Self::new(nodes, StartMode::MultiReplica, pace, None, 0).await
     }
 
-    /// Like `plain`, but secure, with the certificates in `certs`.
     pub(crate) async fn secure(nodes: usize, certs: &Path) -> Self {
         Self::new(nodes, StartMode::MultiReplica, Pace::Times(20.0), Some(certs), 0).await
     }
@@ -105,7 +104,6 @@ pub(crate) fn with_short_timeouts() -> AdminRpc {
     AdminRpc::builder().connect_timeout(short).startup_timeout(short).build().unwrap()
 }
 
-/// Asserts that `result` is an error, and returns it.
 #[track_caller]
 pub(crate) fn fails<T: std::fmt::Debug>(result: Result<T, PortError>) -> PortError {
     result.expect_err("this must fail")

@@ -66,7 +66,6 @@ impl<'a> Machine<'a> {
         self.name
     }
 
-    /// Returns the host's directory inside the lab's directory.
     pub(in crate::lab) fn home(&self) -> PathBuf {
         self.dir.join("hosts").join(self.name)
     }
@@ -213,7 +212,6 @@ impl<'a> Machine<'a> {
         Ok(command)
     }
 
-    /// Writes a file on the running host.
     pub(in crate::lab) fn put(&self, tools: &Tools, file: &HostFile) -> Result<(), LabError> {
         let what = format!("{} on {}", file.path.display(), self.name);
         let mut child = self
@@ -240,7 +238,6 @@ impl<'a> Machine<'a> {
         })
     }
 
-    /// Returns the process of the host's node.
     pub(in crate::lab) fn node(&self) -> Option<Process> {
         let node = processes_in(&self.namespace()).find(|found| {
             found.program() == "kwbase"
@@ -249,7 +246,6 @@ impl<'a> Machine<'a> {
         node.map(|found| found.process)
     }
 
-    /// Returns the host's processes that run `program`.
     pub(super) fn processes_of(&self, program: &str) -> Vec<Process> {
         let matching = processes_in(&self.namespace()).filter(|found| found.program() == program);
         matching.map(|found| found.process).collect()
@@ -273,7 +269,6 @@ fn read_first_line(stdout: ChildStdout) -> Option<String> {
     receiver.recv_timeout(TIMEOUT).ok()
 }
 
-/// A process in a network namespace.
 struct HostProcess {
     pid: u32,
     process: Process,
@@ -290,7 +285,6 @@ impl HostProcess {
     }
 }
 
-/// Lists the processes in a network namespace.
 fn processes_in(namespace: &str) -> impl Iterator<Item = HostProcess> + use<> {
     // A namespace is identified by the device and inode of its file.
     let wanted = fs::metadata(network::namespace_file(namespace)).map(|file| (file.dev(), file.ino())).ok();
@@ -310,7 +304,6 @@ fn processes_in(namespace: &str) -> impl Iterator<Item = HostProcess> + use<> {
     })
 }
 
-/// Kills every process in a network namespace.
 fn kill_all(namespace: &str, host: &str) -> Result<(), LabError> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -127,7 +127,6 @@ impl HostFile {
     }
 }
 
-/// Returns the error for a requirement that this machine does not meet.
 fn unfit(what: impl Into<String>, cure: &'static str) -> LabError {
     LabError::Unfit { what: what.into(), cure }
 }

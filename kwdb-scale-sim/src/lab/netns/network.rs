@@ -23,7 +23,6 @@ const BRIDGE: &str = "br0";
 const UPLINK: &str = "up0";
 const NAMESPACES: &str = "/run/netns";
 
-/// Absolute paths of the programs that are needed to create hosts.
 #[derive(Debug)]
 pub(in crate::lab) struct Tools {
     pub(super) ip: PathBuf,
@@ -187,12 +186,10 @@ impl LabNet {
         tools.run_ip(Some(&namespace), &lines).map(drop)
     }
 
-    /// Sets a host's link up.
     pub(in crate::lab) fn connect(&self, tools: &Tools, host: &str) -> Result<(), LabError> {
         tools.run_ip(Some(&self.id), &format!("link set {host} up\n")).map(drop)
     }
 
-    /// Sets a host's link down.
     pub(in crate::lab) fn disconnect(&self, tools: &Tools, host: &str) -> Result<(), LabError> {
         tools.run_ip(Some(&self.id), &format!("link set {host} down\n")).map(drop)
     }
@@ -224,7 +221,6 @@ fn remove_namespace(tools: &Tools, namespace: &str) -> Result<(), LabError> {
     }
 }
 
-/// Returns the file that represents a namespace.
 pub(super) fn namespace_file(namespace: &str) -> PathBuf {
     Path::new(NAMESPACES).join(namespace)
 }

@@ -19,11 +19,8 @@ const AUTHORIZED: &str = "/etc/ssh/authorized_keys";
 const PORT: u16 = 22;
 const DEADLINE: Duration = Duration::from_secs(15);
 
-/// The operator's ssh_config in a lab's directory.
 pub(in crate::lab) const SSH_CONFIG: &str = "ssh_config";
-/// The operator's known_hosts in a lab's directory.
 pub(in crate::lab) const KNOWN_HOSTS: &str = "known_hosts";
-/// The operator's key in a lab's directory.
 pub(in crate::lab) const KEY: &str = "id_ed25519";
 
 /// Creates the operator's key and the common part of `ssh_config`.

@@ -32,10 +32,8 @@ use super::fixture::{
 /// The number of a node or host that no cluster here has.
 const UNKNOWN: u32 = 77;
 
-/// A mutation that makes a valid plan invalid.
 struct Mutation {
     name: &'static str,
-    /// Returns the valid plan and its observation.
     valid: fn() -> World,
     mutate: fn(&mut World),
     /// The exact set of rules that must be reported.
@@ -63,7 +61,6 @@ struct JoinFields<'a> {
     address: &'a mut Address,
 }
 
-/// Returns the join list and the address of step `index`.
 fn join_mut(world: &mut World, index: usize) -> JoinFields<'_> {
     match &mut world.plan.steps[index] {
         Step::Join { join, address, .. } => JoinFields { join, address },
@@ -77,7 +74,6 @@ struct ClearDataFields<'a> {
     stores: &'a mut BTreeSet<StoreId>,
 }
 
-/// Returns the directories, nodes and stores of the first step, which must be `ClearData`.
 fn cleared_mut(world: &mut World) -> ClearDataFields<'_> {
     match &mut world.plan.steps[0] {
         Step::ClearData { directories, nodes, stores, .. } => ClearDataFields { directories, nodes, stores },
