@@ -22,7 +22,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// Number of times that each statement is run.
 const RUNS: usize = 11;
 
 fn main() -> Outcome {

@@ -79,7 +79,6 @@ fn planning(c: &mut Criterion) {
     }
 }
 
-/// Plans and forecasts a scale-in of the largest cluster, with and without zones.
 fn zones(c: &mut Criterion) {
     let (nodes, ranges, policy) = (1_000, 1_000_000, Policy::default());
     let mut group = c.benchmark_group("random placement");

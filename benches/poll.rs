@@ -26,7 +26,6 @@ use tokio::runtime::Runtime;
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// Ranges of the table in each cluster.
 const RANGES: u32 = 40;
 const DEADLINE: Duration = Duration::from_secs(20);
 

@@ -26,7 +26,6 @@ const SCHEMA: &str = "
 #[derive(Clone, Debug)]
 struct Sqlite(PathBuf);
 
-/// The journal of one operation.
 #[derive(Debug)]
 struct SqliteJournal {
     store: Sqlite,

@@ -46,7 +46,6 @@ async fn grow_and_shrink(mut spec: ClusterSpec, fifth: &LabHost) -> Result<(), B
     Ok(())
 }
 
-/// Returns the configuration of one simulated host.
 fn describe(lab: &LabInfo, host: &LabHost) -> HostSpec {
     let mut spec = HostSpec::local(host.name.clone(), host.address.clone());
     spec.program = Some(lab.kwbase.display().to_string());

@@ -29,7 +29,6 @@ async fn serve_and_log_failure(request: &[String; 3]) -> Result<(), Failure> {
     serve(request).await.inspect_err(|e| eprintln!("{file}: {e}"))
 }
 
-/// Adds or removes one host, as the handler of a request would.
 async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
     let change = match verb.as_str() {
         "add" => Change::add([host.as_str()]),

@@ -75,7 +75,6 @@ pub struct Certificate {
 pub struct CertificateError(x509_cert::der::Error);
 
 impl Certificate {
-    /// Returns `true` if its file also contains other certificates.
     pub(crate) fn is_of_a_bundle(&self) -> bool {
         !self.others.is_empty()
     }
@@ -109,7 +108,6 @@ impl Certificate {
         self.fingerprint == fingerprint || self.others.iter().any(|other| other.fingerprint == fingerprint)
     }
 
-    /// Parses the one certificate that begins at byte `start`.
     fn from_pem_at(text: &str, start: usize) -> Result<Self, x509_cert::der::Error> {
         const END: &str = "-----END CERTIFICATE-----";
 
@@ -203,7 +201,6 @@ impl Certificate {
     }
 }
 
-/// Decodes the first extension with this object identifier, if there is one.
 fn decode_extension<'a, T: Decode<'a>>(
     body: &'a x509_cert::TbsCertificate,
     id: &str,

@@ -14,7 +14,6 @@ use crate::topology::{Address, HostName, Locality, NodeId};
 use crate::util::port_error::PortErrorKind;
 use crate::version::Version;
 
-/// The first release that has streams.
 const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
 /// Facts about a cluster that [`Observation`] has no fields for.
@@ -103,12 +102,10 @@ impl Details {
     pub(crate) const QUERIES: [Query; 4] =
         [Query::StartFlags, Query::Streams, Query::Sizes, Query::Connections];
 
-    /// Returns `true` if the reason for an unknown fact is one of the transient errors.
     pub(crate) fn is_transient(&self, why_unknown: &str) -> bool {
         self.transient_errors.iter().any(|error| why_unknown.contains(error))
     }
 
-    /// Collects the replies of the observation's gateway.
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
         let replies: Vec<&Reply> = replies.iter().filter(|r| r.gateway == observation.gateway).collect();
 

@@ -160,12 +160,10 @@ fn sees_majority(obs: &Observation) -> bool {
         && health.known().is_some_and(|health| health.unavailable.is_empty())
 }
 
-/// Returns `true` if the node's liveness record has expired.
 fn has_expired(obs: &Observation, node: &Node) -> bool {
     node.class == NodeClass::Dead || is_down(obs, node)
 }
 
-/// Returns `true` if the node's liveness record has expired, or gossip no longer reports it as live.
 fn is_missing(obs: &Observation, node: &Node) -> bool {
     has_expired(obs, node) || node.is_live == Fact::Known(false)
 }

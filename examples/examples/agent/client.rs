@@ -10,7 +10,6 @@ pub(crate) struct AgentClient {
     world: World,
 }
 
-/// An agent's report on its host.
 pub(crate) struct Report {
     pub version: String,
     /// The command with which the agent starts the node, without `--join`.

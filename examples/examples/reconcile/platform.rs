@@ -110,7 +110,6 @@ impl Directory {
         known.chain([alerts]).collect()
     }
 
-    /// Adds a node's host to the load balancer, or takes it out.
     async fn route(&self, node: &HookNode, takes_clients: bool) -> Result<()> {
         let host = node.host.as_ref().ok_or("its host is not configured")?;
 
@@ -124,7 +123,6 @@ impl Directory {
         self.write_lines("balancer", hosts).await
     }
 
-    /// Returns the lines of a file, or none if it does not exist.
     async fn read_lines(&self, file: &str) -> Result<Vec<String>> {
         let path = self.path.join(file);
         match fs::read_to_string(&path).await {

@@ -19,12 +19,9 @@ use super::flow::{Flow, Members, table_factors};
 use super::layout::{Layout, Member};
 use super::{Change, Disks, leaving_first};
 
-/// The input of a [`Check`](super::Check).
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
-    /// The cluster.
     pub(crate) obs: &'a Observation,
-    /// The host of each node.
     pub(crate) hosts: HostMap<'a>,
     /// The hosts for which another machine has answered, or may have.
     pub(super) mismatches: BTreeMap<HostName, Mismatch>,
@@ -34,15 +31,12 @@ pub(crate) struct Context<'a> {
     pub(crate) policy: &'a Policy,
     /// The hosts that join and the nodes that leave, resolved from the request.
     pub(crate) change: &'a Change,
-    /// The parsed zone configurations.
     pub(crate) zones: Fact<ZoneSet>,
     /// Health of all ranges, for the current number of members.
     pub(crate) health: Fact<RangeHealth>,
     /// `true` if the cluster has time-series ranges. Cached because computing it may scan every range.
     pub(crate) has_series: bool,
-    /// The start mode of the cluster.
     pub(crate) mode: Fact<StartMode>,
-    /// The nodes that leave.
     pub(crate) leaving: Vec<&'a Node>,
     /// Live members that do not leave.
     pub(crate) staying: Vec<&'a Node>,
@@ -96,17 +90,14 @@ impl<'a> Context<'a> {
             .filter(|config| !config.hosts.is_empty() || !config.seeds.is_empty())
     }
 
-    /// Returns the comparison of the rows of time-series replicas, if one was made.
     pub(super) fn comparison(&self) -> Option<&'a Comparison> {
         self.details?.rows.as_ref()
     }
 
-    /// Returns the facts of a host, if it could be inspected.
     pub(super) fn host_facts(&self, host: &HostName) -> Option<&'a HostFacts> {
         self.obs.hosts.get(host)?.known()
     }
 
-    /// Returns all nodes except removed ones.
     pub(super) fn present_nodes(&self) -> impl Iterator<Item = &'a Node> {
         self.obs.nodes.values().filter(|node| node.class != NodeClass::Removed)
     }
@@ -117,7 +108,6 @@ impl<'a> Context<'a> {
         self.present_nodes().filter(|node| !is_down(self.obs, node))
     }
 
-    /// Returns `true` if the cluster is known to run in single-replica mode.
     pub(crate) fn single_replica(&self) -> bool {
         self.mode.known() == Some(&StartMode::SingleReplica)
     }
@@ -141,7 +131,6 @@ impl<'a> Context<'a> {
             && self.change.remove.contains(&node.id)
     }
 
-    /// Returns the live nodes whose decommission the change takes over.
     pub(crate) fn adopted_and_up(&self) -> Vec<NodeId> {
         self.leaving
             .iter()
@@ -160,7 +149,6 @@ impl<'a> Context<'a> {
         !self.single_replica() && self.has_series
     }
 
-    /// Returns the number of live members after the change.
     pub(crate) fn live_after(&self) -> usize {
         self.staying.len() + self.change.add.len()
     }
@@ -174,7 +162,6 @@ impl<'a> Context<'a> {
         (counted + self.change.add.len()).saturating_sub(leaving)
     }
 
-    /// Returns the known localities of the leaving nodes.
     pub(crate) fn leaving_localities(&self) -> Vec<&'a Locality> {
         self.leaving.iter().filter_map(|n| n.locality.known()).collect()
     }
@@ -200,7 +187,6 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// Returns the remaining and the leaving nodes.
     pub(super) fn members_before(&self) -> impl Iterator<Item = &'a Node> {
         self.staying.iter().chain(&self.leaving).copied()
     }

@@ -57,7 +57,6 @@ impl Disk {
         (100.0 * (taken + gain) / self.size.max(1) as f64).ceil() as u32
     }
 
-    /// Returns the sum of two disks.
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             used: self.used.saturating_add(other.used),
@@ -66,7 +65,6 @@ impl Disk {
         }
     }
 
-    /// Returns the disk with `more` bytes used.
     pub(crate) fn with_added(self, more: u64) -> Self {
         Self { used: self.used.saturating_add(more), ..self }
     }
@@ -97,7 +95,6 @@ impl SeriesDisk<'_> {
     }
 }
 
-/// Finds the disks of nodes in an observation.
 #[derive(Clone, Copy)]
 pub(crate) struct Disks<'a> {
     obs: &'a Observation,
@@ -109,7 +106,6 @@ impl<'a> Disks<'a> {
         Self { obs: hosts.observation, hosts }
     }
 
-    /// Returns each store of a node with its disk, which is `None` if a figure is unknown.
     pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
         // KWDB's size and free space of a store may include a separate time-series disk. In that case, cap
         // them at what the host reports for the store's file system.
@@ -136,7 +132,6 @@ impl<'a> Disks<'a> {
             .collect()
     }
 
-    /// Returns `true` if a node is known to keep time-series data on a disk that has none of its stores.
     pub(super) fn has_own_series_disk(self, node: &Node) -> bool {
         matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own)
     }
@@ -224,7 +219,6 @@ impl<'a> Disks<'a> {
         (same.count() as u64).max(1)
     }
 
-    /// Returns the configured address of a host without its port.
     fn machine_address(self, host: &HostName) -> Option<String> {
         self.hosts.inventory.hosts.get(host).map(|host| with_port(&host.address).0)
     }
@@ -248,7 +242,6 @@ impl<'a> Disks<'a> {
             .collect()
     }
 
-    /// Returns the host of a node and the path of its first store, if the host was inspected.
     pub(crate) fn first_store(self, node: &Node) -> Option<(&'a HostName, &'a str)> {
         let (host, facts, _) = self.inspected_host(node).ok()?;
         Some((host, &facts.stores.first()?.path))
@@ -279,7 +272,6 @@ pub(super) fn node_of<'a>(obs: &'a Observation, store: &StoreFacts) -> Option<&'
     obs.at_address(store.advertised.known()?.as_ref()?).pop()
 }
 
-/// Returns the file systems of a host's stores, if the host was inspected.
 pub(crate) fn store_disks(obs: &Observation, host: &HostName) -> Vec<Option<Disk>> {
     let machine = obs.hosts.get(host).and_then(|facts| facts.known()?.machine.as_deref());
     let stores = machine
@@ -296,7 +288,6 @@ pub(crate) fn without_reserved_blocks(obs: &Observation, host: &HostName, space:
     Disk { used: 0, room: space.free, size: space.size.saturating_sub(reserved.copied().unwrap_or(0)) }
 }
 
-/// Compares two file systems of one machine.
 fn is_same_file_system(a: &Space, b: &Space) -> bool {
     // All tmpfs mounts have the same source, so compare mount points too. A real device is the same
     // wherever it is mounted.

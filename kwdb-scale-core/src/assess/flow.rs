@@ -14,7 +14,6 @@ use crate::observation::zone::ZoneSet;
 use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{NodeId, StoreId};
 
-/// The kind of data in a range.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Data {
     /// KWDB's own ranges, which are small.
@@ -40,7 +39,6 @@ pub(crate) struct Load {
     pub(crate) data: &'static [Data],
 }
 
-/// The members before and after a change.
 pub(crate) struct Members<'a> {
     pub(crate) leaving: &'a [&'a Node],
     pub(crate) staying: &'a [&'a Node],
@@ -178,7 +176,6 @@ pub(crate) fn count_factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>, 
     factors
 }
 
-/// Counts the time-series replicas on `nodes`.
 pub(crate) fn series_replicas(ranges: &[RangeRow], nodes: &[&Node]) -> u64 {
     let stores: BTreeSet<&StoreId> = nodes.iter().flat_map(|node| node.stores.keys()).collect();
     let series = ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries);
@@ -207,7 +204,6 @@ struct Sum {
 }
 
 impl Sum {
-    /// Counts a replica that the node receives with the probability `chance`.
     fn add(&mut self, replica: &Replica, bytes: f64, chance: f64) {
         self.replicas += 1;
         self.preferred += usize::from(chance > 0.0);
@@ -242,7 +238,6 @@ impl Inflow<'_> {
         }
     }
 
-    /// Returns the total bytes that are copied to other nodes.
     pub(crate) fn total(&self) -> u64 {
         self.total.round() as u64
     }

@@ -25,7 +25,6 @@ pub(crate) type Factors = BTreeMap<u32, u64>;
 
 pub(crate) type Tier = (String, String);
 
-/// A node, or a host on which a node will join.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Member {
     Node(NodeId),
@@ -37,7 +36,6 @@ impl Member {
         matches!(self, Self::Host(_))
     }
 
-    /// Pairs nodes and new hosts with their localities, or with `None` if that is unknown.
     pub(crate) fn list<'a>(
         obs: &'a Observation,
         nodes: impl IntoIterator<Item = &'a Node>,
@@ -57,7 +55,6 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// Returns its position in a list of all classes.
     pub(super) fn index(self) -> usize {
         // Each group has two classes: its old members, then its new ones.
         self.group * 2 + usize::from(self.is_new)
@@ -78,7 +75,6 @@ fn chance_of_new(old: usize, new: usize) -> f64 {
     1.0 - both_are_old
 }
 
-/// The members of a cluster, grouped by locality.
 #[derive(Debug, Default)]
 pub(crate) struct Layout {
     members: BTreeMap<Member, usize>,
@@ -214,7 +210,6 @@ impl Layout {
         self.groups.len() > 1
     }
 
-    /// Returns the number of members.
     pub(crate) fn len(&self) -> usize {
         self.members.len()
     }
@@ -251,7 +246,6 @@ impl Layout {
         open.filter(|group| Some(self.added_diversity(*group, holders)) == best).collect()
     }
 
-    /// Counts the members of a class that have no replica of a range yet.
     fn count_candidates(&self, class: Class, holders: &[Class]) -> usize {
         let Some(group) = self.groups.get(class.group) else { return 0 };
         let size = if class.is_new { group.new } else { group.size - group.new };

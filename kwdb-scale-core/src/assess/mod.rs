@@ -193,7 +193,6 @@ pub fn check_configuration(obs: &Observation, details: &Details, request: &Reque
     run_checks(When::Status, obs, Some(details), request, &Policy::default()).findings
 }
 
-/// Runs the checks that are due at `when`.
 pub(crate) fn run_checks(
     when: When,
     obs: &Observation,

@@ -43,7 +43,6 @@ pub enum Remedy {
     ReplaceShort(NodeId),
 }
 
-/// Returns the cure for a node that is decommissioned and empty, but still runs.
 pub(super) fn cure_for_empty(node: NodeId, details: Option<&Details>) -> String {
     if was_gone(node, details) {
         format!(
@@ -60,7 +59,6 @@ fn was_gone(node: NodeId, details: Option<&Details>) -> bool {
 }
 
 impl Remedy {
-    /// Returns the remedies for nodes that are decommissioned and empty, but still run.
     pub(super) fn for_empty(obs: &Observation, details: Option<&Details>, nodes: Vec<NodeId>) -> Vec<Self> {
         let may_return = Vec::from_iter(nodes.iter().copied().filter(|node| !was_gone(*node, details)));
 

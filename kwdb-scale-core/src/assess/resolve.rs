@@ -13,9 +13,7 @@ use crate::observation::{HostMap, Node, Observation};
 use crate::request::{Finish, Goal, Inventory, NodeRef, Request};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
-/// Name of the check on the nodes that a request names as leaving.
 pub(super) const TARGETS: &str = "targets-known";
-/// Name of the check on the hosts that a request names as joining.
 pub(super) const HOSTS: &str = "hosts-known";
 /// Name of the check that reports the parts of a request that are already done.
 pub(super) const ALREADY: &str = "already-so";
@@ -143,7 +141,6 @@ enum DeadMember {
     Refuse,
 }
 
-/// The holder of the address of a joining host.
 enum Occupant<'a> {
     Free,
     Member(&'a Node),
@@ -159,7 +156,6 @@ impl<'a> Resolver<'a> {
         self.findings.push((finding, Vec::new()));
     }
 
-    /// Attaches remedies to the most recent finding.
     fn suggest(&mut self, remedies: Vec<Remedy>) {
         if let Some((_, last)) = self.findings.last_mut() {
             *last = remedies;
@@ -434,7 +430,6 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Refuses to replace a node with its own host.
     fn refuse_self_replacement(&mut self, hosts: &[HostName], remove: &[NodeId]) {
         for host in hosts {
             for id in self.hosts.nodes_on(host).into_iter().map(|node| node.id) {
@@ -523,7 +518,6 @@ fn list_or_none<S: AsRef<str>>(items: &[S]) -> String {
 mod tests {
     use super::similar_name;
 
-    /// A name is similar if it differs only in case, or by one inserted, deleted or replaced character.
     #[test]
     fn suggests_a_similar_host_name_only_if_it_is_unambiguous() {
         let known = ["n1", "n2", "n10", "db-west"];

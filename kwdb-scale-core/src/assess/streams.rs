@@ -2,7 +2,6 @@
 
 use crate::rows::{StreamRow, stream_name};
 
-/// The cure that tells the operator how to change a cluster without losing rows of a stream.
 pub(crate) const SWITCH_STREAMS_OFF: &str = "switch each stream off with ALTER STREAM … \
      SET enable='off', and fill its target after the change (see docs/busy-clusters.md)";
 

@@ -36,7 +36,6 @@ pub(crate) fn mark_lowers_need(obs: &Observation, gone: &[NodeId]) -> bool {
     may_any_zone(obs, |factor| needed(factor, after) < needed(factor, before))
 }
 
-/// Returns `true` if the replication factor of some zone meets a condition, or is unknown.
 fn may_any_zone(obs: &Observation, condition: impl Fn(u32) -> bool) -> bool {
     let Fact::Known(rows) = &obs.zones else { return true };
     ZoneSet::build(rows).iter().any(|zone| zone.num_replicas.known().is_none_or(|factor| condition(*factor)))

@@ -42,7 +42,6 @@ pub const EXTENT_CHECK: &str = "rows-compared";
 #[doc(hidden)]
 pub const CHECKS: [&str; 3] = [CHECK, UNSETTLED_CHECK, CRASH_CHECK];
 
-/// Maximum number of tables that one sentence names.
 const MOST_TABLES: usize = 5;
 
 /// The result of counting the rows of time-series replicas. `Display` says how many ranges were compared.
@@ -100,7 +99,6 @@ impl Comparison {
             && self.not_compared.is_empty()
     }
 
-    /// Returns the short replicas, and then the suspected ones.
     pub(crate) fn differing(&self) -> impl Iterator<Item = &ShortReplica> {
         self.short.iter().chain(&self.suspected)
     }
@@ -145,7 +143,6 @@ impl fmt::Display for ShortReplica {
     }
 }
 
-/// Names the nodes and the tables of short replicas, and the sum of the missing rows.
 pub(crate) fn describe_loss(short: &[ShortReplica]) -> String {
     let nodes = nodes_of(short);
     let lack = if nodes.len() == 1 { "lacks" } else { "lack" };
@@ -283,7 +280,6 @@ mod tests {
         expected: u64,
     }
 
-    /// Compares two successive counts of a range's rows on nodes 1 to 3.
     fn short_replicas(first: [u64; 3], second: [u64; 3]) -> Vec<Shortfall> {
         let range = RangeRow {
             range_id: RangeId(80),
@@ -305,8 +301,7 @@ mod tests {
             .collect()
     }
 
-    /// The rows on nodes 1 to 3 are counted twice. Node 1 trails, but reaches the 120 that node 3 had at
-    /// first.
+    /// Node 1 trails, but reaches the 120 that node 3 had at first.
     #[test]
     fn writes_during_the_count_make_no_replica_short() {
         let first_count = [100, 110, 120];
@@ -315,8 +310,7 @@ mod tests {
         assert_eq!(short_replicas(first_count, second_count), []);
     }
 
-    /// The rows on nodes 1 to 3 are counted twice. Node 1 has most, but falls to the 130 that node 3 had at
-    /// first.
+    /// Node 1 has most, but falls to the 130 that node 3 had at first.
     #[test]
     fn rows_that_expire_during_the_count_make_no_replica_short() {
         let first_count = [150, 140, 130];
@@ -325,7 +319,6 @@ mod tests {
         assert_eq!(short_replicas(first_count, second_count), []);
     }
 
-    /// The rows on nodes 1 to 3 are counted twice.
     #[test]
     fn replica_that_lacks_one_row_in_both_counts_is_short() {
         let first_count = [100, 99, 100];

@@ -84,7 +84,6 @@ pub struct Order {
 }
 
 impl Order {
-    /// Returns the time after which the driver abandons the action.
     pub(super) fn time_limit(&self) -> SignedDuration {
         self.deadline.saturating_add(ACT_MARGIN)
     }
@@ -131,7 +130,6 @@ pub struct Look {
     pub(crate) checks: Option<Box<Checks>>,
 }
 
-/// The arguments for running the checks that are due at `when`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Checks {
     pub when: When,
@@ -401,7 +399,6 @@ pub(super) fn scans_ranges(query: &Query) -> bool {
     matches!(query, Query::Ranges | Query::ReplicaCounts(_) | Query::RangesOn { .. })
 }
 
-/// Puts the gateway's address in front of an error that lacks it.
 pub(super) fn with_address(error: &str, gateway: &Address) -> String {
     if error.contains(gateway.as_str()) { error.to_owned() } else { format!("{gateway}: {error}") }
 }

@@ -37,7 +37,6 @@ fn resolved_ips(config: &Configuration, address: &Address) -> BTreeSet<IpAddr> {
     }
 }
 
-/// Finds configured hosts without a node whose address is, or may be, another name for that of a node.
 pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, Alias<'a>)> {
     let Some(config) = cx.configuration() else { return Vec::new() };
 
@@ -110,8 +109,6 @@ fn why_machines_may_differ(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'s
     (all.len() > 1 && !all.iter().all(IpAddr::is_loopback)).then_some(SEVERAL_IPS_DOUBT)
 }
 
-/// Reports hosts that may be an alias of a node. Refuses if that node leaves, or if the request names a host
-/// that shares an IP address with a node. Warns otherwise.
 pub(super) fn check_aliases(cx: &Context<'_>) -> Vec<Problem> {
     aliases(cx).into_iter().map(|(host, address, alias)| alias_problem(cx, host, address, alias)).collect()
 }
@@ -182,7 +179,6 @@ pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns `true` if the two addresses are equal, or have a port and an IP address in common.
 fn leads_to(config: &Configuration, seed: &Address, at: &Address) -> bool {
     seed == at
         || (seed.port() == at.port() && !resolved_ips(config, seed).is_disjoint(&resolved_ips(config, at)))

@@ -24,17 +24,14 @@ pub(super) const KEY_LOST: &str =
 /// File name of the CA's certificate in a certificate directory.
 pub(super) const CA: &str = "ca.crt";
 
-/// Returns `true` if the request creates certificates for joining hosts.
 pub(super) fn creates_certificates(cx: &Context<'_>) -> bool {
     !cx.request.options.certificates.is_present() && !cx.change.add.is_empty()
 }
 
-/// Returns the method with which certificates can be created for a host.
 pub(super) fn method_for(host: &HostFacts) -> Choice {
     if host.archive_only { Choice::ArchiveCertificates } else { Choice::IssueCertificates }
 }
 
-/// Finds the reasons why the certificates that the request asks for cannot be made.
 pub(super) fn check_can_issue(cx: &Context<'_>) -> Vec<Problem> {
     if !creates_certificates(cx) {
         return Vec::new();
@@ -105,7 +102,6 @@ fn archive_only_problem(cx: &Context<'_>) -> Option<Problem> {
     Some(Problem::new(message).cure(cure).choices([Choice::ArchiveCertificates]))
 }
 
-/// Returns the hosts that have a `ca.key`, except the configured host of the CA.
 fn other_key_holders<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
     let has_key = |facts: &HostFacts| facts.certificates().is_some_and(|dir| dir.file("ca.key").is_some());
     let others =
@@ -113,7 +109,6 @@ fn other_key_holders<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
     others.filter(|(_, facts)| facts.known().is_some_and(has_key)).map(|(host, _)| host).collect()
 }
 
-/// Returns the `ca.crt` of each host that is not joining, if it could be read.
 pub(super) fn existing_ca_certificates<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Certificate)> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host));
     others
@@ -134,7 +129,6 @@ pub(super) fn conflicting_ca<'a>(cx: &Context<'a>, fingerprint: &str) -> Option<
     known.into_iter().next().map(|(host, ca)| (host, ca.fingerprint.as_str()))
 }
 
-/// Describes the defect of the CA's key, if it is known to have one.
 fn key_damage(facts: &AuthorityFacts) -> Option<&'static str> {
     match facts.key {
         Some(Fact::Known(KeyMatch::Differs)) => Some("its key does not match its certificate"),
@@ -145,7 +139,6 @@ fn key_damage(facts: &AuthorityFacts) -> Option<&'static str> {
     }
 }
 
-/// Returns a problem unless this is known to be the CA that the cluster trusts.
 fn trust_problem(facts: &AuthorityFacts) -> Option<Problem> {
     let mut others = Vec::new();
     let mut unknown = Vec::new();
@@ -176,8 +169,6 @@ fn trust_problem(facts: &AuthorityFacts) -> Option<Problem> {
     Some(Problem::new(message).evidence(unknown).cure(cure).retry(retry_when_changed()))
 }
 
-/// Returns the problems that prevent confirming that this is the cluster's CA and that its private key is
-/// usable.
 fn trust_and_key_problems(facts: &AuthorityFacts) -> Vec<Problem> {
     let place = &facts.place;
     let mut found = Vec::from_iter(trust_problem(facts));
@@ -225,7 +216,6 @@ pub(super) fn why_unverified(facts: &AuthorityFacts) -> Vec<String> {
     lines
 }
 
-/// Finds the reasons why an inspected CA cannot issue: its identity, its key, its kwbase or its expiry.
 fn issuing_problems(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
     let mut found = trust_and_key_problems(facts);
     let place = &facts.place;
@@ -264,7 +254,6 @@ fn expiry_problem(cx: &Context<'_>, facts: &AuthorityFacts) -> Option<Problem> {
     })
 }
 
-/// Warns that certificates from an archive put the CA's private key on each new host.
 pub(super) fn warn_key_is_copied(cx: &Context<'_>) -> Vec<Problem> {
     if !creates_certificates(cx) || cx.request.options.certificates != Certificates::Archive {
         return Vec::new();

@@ -23,7 +23,6 @@ pub(crate) const REBALANCE_LIMIT: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 /// [`REBALANCE_LIMIT`] in thousandths.
 pub(super) const PROJECTED_PERMILLE: u64 = 925;
 
-/// Returns the stores of the remaining members.
 fn staying_stores<'a>(cx: &Context<'a>) -> Vec<(&'a Node, StoreId, Option<Disk>)> {
     let mut stores = Vec::new();
     for &node in &cx.staying {
@@ -125,8 +124,7 @@ fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
     mounts.into_values().reduce(Disk::plus).filter(|disk| disk.room > 0)
 }
 
-/// Checks that the data of the leaving nodes fits on the other nodes. KWDB places no replica on a full store,
-/// so the decommission would hang otherwise.
+/// KWDB places no replica on a full store, so the decommission would hang otherwise.
 pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let receivers = receivers(cx, &inflow);
@@ -239,7 +237,6 @@ pub(super) fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Reports the remaining and leaving stores whose disk usage is unknown.
 pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let mut missing = Vec::new();
     for (node, store, disk) in staying_stores(cx) {

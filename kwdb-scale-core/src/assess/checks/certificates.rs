@@ -30,7 +30,6 @@ const NODE: &str = "node.crt";
 /// If this exists, the node uses it to connect to other nodes, and `node.crt` only as a server.
 const NODE_CLIENT: &str = "client.node.crt";
 
-/// Returns the secure joining hosts that will use their existing certificates.
 fn hosts_keeping_certificates<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     // If the plan installs certificates on the new hosts, the existing ones do not matter.
     if authority::creates_certificates(cx) {
@@ -46,8 +45,6 @@ fn retry_when_changed(host: &HostName) -> Retry {
     Retry::WhenFactChanges(format!("certificates of host {host}"))
 }
 
-/// Finds hosts on which the plan cannot install certificates, because the path of the certificate directory
-/// is not a directory.
 fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
     if !authority::creates_certificates(cx) {
         return Vec::new();
@@ -110,7 +107,6 @@ fn new_certificates_cure(facts: &HostFacts) -> String {
     }
 }
 
-/// Returns a problem if the user of the unit cannot read `node.key`.
 fn unreadable_key_problem(new: Joining<'_>) -> Option<Problem> {
     let dir = new.facts.certificates()?;
     let user = new.machine.service_user()?;
@@ -154,7 +150,6 @@ fn node_certificate_faults(cx: &Context<'_>, new: Joining<'_>, dir: &Certificate
     lines
 }
 
-/// Checks that `ca.crt` is the cluster's CA, and that it issued `node.crt`.
 fn issuer_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> {
     let Fact::Known(ca) = dir.certificate(CA) else { return Vec::new() };
 
@@ -176,7 +171,6 @@ fn issuer_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> {
     lines
 }
 
-/// Checks that `node.crt` is valid for the addresses that the host advertises.
 fn address_faults(cx: &Context<'_>, host: &HostName, dir: &CertificateDirectory) -> Vec<String> {
     let Fact::Known(node) = dir.certificate(NODE) else { return Vec::new() };
     let Some(entry) = cx.request.inventory.hosts.get(host) else { return Vec::new() };
@@ -239,7 +233,6 @@ fn name_fault(file: &str, certificate: &Certificate) -> Option<String> {
         .then(|| format!("{file} has the common name '{name}', but kwbase requires 'node'"))
 }
 
-/// Returns a message if a certificate has expired or is not valid yet.
 fn validity_fault(cx: &Context<'_>, name: &str, certificate: &Certificate) -> Option<String> {
     let now = cx.obs.server_time.known()?;
     if certificate.not_after <= *now {
@@ -248,8 +241,6 @@ fn validity_fault(cx: &Context<'_>, name: &str, certificate: &Certificate) -> Op
     (certificate.not_before > *now).then(|| format!("{name} is not valid before {}", certificate.not_before))
 }
 
-/// Returns the known reasons why root's client certificate in a new host's directory cannot be used to log
-/// in.
 pub(super) fn root_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> {
     if dir.fault.is_some() {
         // Another check reports an unusable directory.
@@ -310,7 +301,6 @@ pub(super) fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Warns if one of the caller's own client certificates expires soon.
 pub(super) fn warn_own_expiring(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
@@ -363,7 +353,6 @@ pub(super) fn find_world_readable_keys(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Returns the path and mode of the CA keys in a host's certificate directory and at the configured location.
 fn authority_key_modes(facts: &HostFacts) -> Vec<(String, u32)> {
     let mut keys = Vec::new();
     if let Some(dir) = facts.certificates() {
@@ -410,7 +399,6 @@ fn is_authority_key(name: &str) -> bool {
     matches!(name, "ca.key" | "ca-client.key" | "ca-ui.key" | "tlcp_ca.key")
 }
 
-/// Reports damaged certificates on joining hosts that the plan will replace.
 pub(super) fn report_damaged_to_replace(cx: &Context<'_>) -> Vec<Problem> {
     if !authority::creates_certificates(cx) {
         return Vec::new();
@@ -440,7 +428,6 @@ pub(super) fn find_damaged_on_members(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns each secure host that has damaged certificates or keys, with a line for each damage.
 fn damage_by_host<'a>(
     hosts: impl Iterator<Item = (&'a HostName, &'a HostFacts)>,
 ) -> impl Iterator<Item = (&'a HostName, Vec<String>)> {
@@ -458,7 +445,6 @@ fn damage_by_host<'a>(
     })
 }
 
-/// Lists the certificate facts of a new host that could not be read.
 pub(super) fn unknown_facts(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> {
     if !facts.secure {
         return Vec::new();

@@ -9,7 +9,6 @@ use crate::observation::View;
 use crate::policy::CONNECTION_LIMIT;
 use crate::topology::{NodeClass, NodeId};
 
-/// Checks that the gateway has reported the members, the cluster's id, and at least one node.
 pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     // `known_or` reports a fact that is unknown. A known one needs no further check here.
@@ -48,7 +47,6 @@ pub(super) fn report_skipped_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Checks that the other queried nodes belong to the first one's cluster, and see the same members.
 pub(super) fn check_gateways_agree(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for view in cx.obs.other_views.iter().filter(|view| !cx.obs.has_skipped(view)) {
@@ -80,8 +78,6 @@ pub(super) fn check_gateways_agree(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Lists the differences between another gateway's liveness records and the first gateway's. Ignores removed
-/// nodes.
 fn liveness_differences(cx: &Context<'_>, view: &View) -> Vec<String> {
     let Fact::Known(rows) = &view.liveness else { return Vec::new() };
     let Fact::Known(their_now) = &view.server_time else { return Vec::new() };

@@ -27,13 +27,11 @@ pub(super) fn find_missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
     cx.details.into_iter().flat_map(|details| &details.configuration.missing_hooks).map(problem).collect()
 }
 
-/// Passes on the doubts that the caller has about its configuration, each with its cure.
 pub(super) fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
     let doubts = cx.details.into_iter().flat_map(|details| &details.configuration.doubts);
     doubts.map(|(message, cure)| Problem::new(message).cure(cure)).collect()
 }
 
-/// Finds leaving nodes that have no configured host.
 pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     if cx.details.is_none() || cx.request.inventory.hosts.is_empty() {
         return Vec::new();

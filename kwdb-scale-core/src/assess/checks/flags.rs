@@ -92,8 +92,6 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
     conflicts
 }
 
-/// Returns a conflict if `own`, the flags of the new node on `host`, have another `--max-offset` than a
-/// member's.
 fn max_offset_conflict(
     host: &HostFacts,
     own: &SharedFlags,
@@ -116,8 +114,6 @@ fn max_offset_conflict(
     Some(FlagConflict::Host { message, cure })
 }
 
-/// Returns a conflict if `own`, the flags of the new node on `host`, have a `--cluster-name` that does not
-/// fit a member's.
 fn cluster_name_conflict(
     host: &HostFacts,
     own: &SharedFlags,
@@ -143,8 +139,6 @@ fn cluster_name_conflict(
     Some(FlagConflict::Host { message, cure })
 }
 
-/// Describes where the operator changes a start flag: in the host's service, or in `key` of its
-/// configuration.
 fn where_to_set(host: &HostFacts, key: &str) -> String {
     let name = &host.host;
     if host.by_service {
@@ -166,7 +160,6 @@ fn differing_members<'a>(
     Some((format!("{} {verb} with", format_node_ids(&nodes)), flags.first()?))
 }
 
-/// Checks that the start flags of each new node fit the members'. Skips a host whose unit does not exist yet.
 pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
@@ -206,7 +199,6 @@ pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds new nodes whose `--use-raft-store` differs from that of a running node.
 pub(super) fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let Some(Fact::Known(members)) = member_flags(cx.obs, details) else { return Vec::new() };

@@ -9,7 +9,6 @@ use crate::assess::{Context, Member, Retry};
 
 const NEARLY_FULL_PERCENT: u32 = 95;
 
-/// Checks that the disks of remaining members and new hosts keep enough free space once the data has moved.
 pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let is_removal = !cx.leaving.is_empty();

@@ -22,7 +22,6 @@ fn dead_nodes(cx: &Context<'_>) -> Vec<NodeId> {
     cx.obs.nodes.values().filter(|n| n.class == NodeClass::Dead || is_marked(n)).map(|n| n.id).collect()
 }
 
-/// Returns the remedies for a member that is down.
 pub(super) fn remedies(cx: &Context<'_>) -> Vec<Remedy> {
     // Do not suggest removal: a range without a quorum needs the data of the dead nodes.
     if cx.single_replica() || !cx.health.known().is_some_and(|health| health.unavailable.is_empty()) {
@@ -51,18 +50,15 @@ pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
     cx.obs.of_class(NodeClass::Dead).next().is_none().then_some(Remedy::Replace)
 }
 
-/// Returns the cure for dead nodes whose machines are lost: replace them, and state that they are gone.
 pub(super) fn replace_cure(cx: &Context<'_>) -> String {
     let may_shrink = false;
     cure_for_dead(cx, may_shrink)
 }
 
-/// Like [`replace_cure`], but also offers a scale-in if enough members would remain.
 pub(super) fn replace_or_remove_cure(cx: &Context<'_>) -> String {
     cure_for_dead(cx, cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS)
 }
 
-/// Advises to replace the dead nodes. With `may_shrink`, it also offers to scale them in.
 fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
     let dead = dead_nodes(cx);
     let (new_hosts, it, gone) = if dead.len() > 1 {
@@ -74,7 +70,6 @@ fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
     format!("replace {} with {new_hosts}{or_scale_in} and state that {gone}", format_node_ids(&dead))
 }
 
-/// Finds nodes that the caller declared gone, but that are still running or not known to be down.
 pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();
@@ -108,7 +103,6 @@ pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds machines that are stated to be gone, although a step of the repair runs on them.
 pub(super) fn find_needed_machines(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();
@@ -126,7 +120,6 @@ pub(super) fn find_needed_machines(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns the reason why a repair cannot do without the machine of a dead node, if there is one.
 fn why_needed(cx: &Context<'_>, host: &HostName) -> Option<&'static str> {
     let authority = cx.obs.authority.as_ref().and_then(Fact::known);
     let key_file = authority.and_then(|facts| facts.key_file.as_ref());
@@ -140,7 +133,6 @@ fn why_needed(cx: &Context<'_>, host: &HostName) -> Option<&'static str> {
     (is_control_host && marks_on_hosts(cx) && !can_others_mark).then_some("no other host can run kwbase")
 }
 
-/// Finds remaining members that did not answer the liveness query. Ignores those that were not asked.
 pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();

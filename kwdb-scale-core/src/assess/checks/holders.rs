@@ -81,7 +81,6 @@ fn missing_copy_evidence(
     Some(lines)
 }
 
-/// Returns `true` if KWDB's installer has set up the host, and left its list of nodes there.
 fn has_node_file(facts: &HostFacts) -> bool {
     let Some(machine) = &facts.machine else { return false };
     matches!(machine.installed, Fact::Known(Some(_))) && matches!(machine.peers, Fact::Known(Some(_)))
@@ -92,7 +91,6 @@ fn has_intact_key(facts: &HostFacts) -> bool {
     !is_damaged && authority_keys(facts).iter().any(|key| key.sum.known().is_some())
 }
 
-/// Returns `true` if the configuration says that this host has the CA's key.
 fn is_configured_holder(cx: &Context<'_>, host: &HostName) -> bool {
     cx.request.inventory.authority.as_ref() == Some(host)
 }
@@ -103,7 +101,6 @@ fn leaving_hosts<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
     hosts.filter(|host| !cx.change.add.contains(host)).collect()
 }
 
-/// Returns the facts of the inspected hosts that are not leaving.
 fn staying_hosts<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
     let leaving = leaving_hosts(cx);
     let stay = cx.obs.hosts.iter().filter(|(host, _)| !leaving.contains(host));
@@ -256,7 +253,6 @@ fn model_of(facts: &HostFacts) -> Option<&HostName> {
     Some(&installation.model)
 }
 
-/// Returns a problem if a leaving host that could not be inspected is configured to have the CA's key.
 fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     // If the machine is gone, the key is lost whether or not its node is removed, and
     // `warn_key_may_be_lost_with_dead_host` only warns.
@@ -273,8 +269,6 @@ fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     Some(Problem::new(message).cure(cure).retry(retry_when_changed()))
 }
 
-/// Returns a problem if the CA's private key is missing from its configured path on a leaving host, and no
-/// copy is known on a machine that remains.
 fn missing_key_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
     let path = missing_key_path(facts)?;
     let Err(lines) = verify_key_survives(cx) else { return None };

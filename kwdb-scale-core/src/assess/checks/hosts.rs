@@ -24,7 +24,6 @@ pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds hosts that are not joining (those of nodes, and the control host) and could not be inspected.
 pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !is_gone(cx, host));
     others
@@ -37,7 +36,6 @@ pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns `true` if this is the host of a dead node that the repair removes.
 fn is_gone(cx: &Context<'_>, host: &HostName) -> bool {
     cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host))
 }
@@ -69,7 +67,6 @@ fn library_path_cure(host: &HostName) -> String {
     )
 }
 
-/// Checks that each new host that is installed already has a release which some running node has too.
 pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
     // The members may run different releases during a repair.
     let builds: Vec<&String> = cx.running_nodes().filter_map(|node| node.build.known()).collect();
@@ -128,7 +125,6 @@ pub(super) fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
-/// Checks that commands on each new host can log in to KWDB as root, unless the host gets new certificates.
 pub(super) fn check_credentials(cx: &Context<'_>) -> Vec<Problem> {
     if super::authority::creates_certificates(cx) {
         // The plan creates the certificates before the node starts.
@@ -142,7 +138,6 @@ pub(super) fn check_credentials(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns a problem unless commands on a new host are known to be able to log in to KWDB as root.
 fn root_login_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
     let faults = match facts.certificates() {
         Some(dir) if facts.secure => super::certificates::root_faults(cx, dir),
@@ -196,7 +191,6 @@ pub(super) fn find_wildcard_addresses(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds new hosts whose address has no port, or is a loopback address although that of a member is not.
 pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
     let remote_member = cx
         .obs

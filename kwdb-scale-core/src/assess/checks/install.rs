@@ -229,7 +229,6 @@ pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Returns a line for each remaining member whose unit has other settings than the model's.
 fn describe_differing_members(cx: &Context<'_>, model: &HostFacts) -> Vec<String> {
     let members = cx.staying.iter().filter_map(|node| known_facts(cx.obs, cx.hosts.host_of(node)?));
     let model_settings = &model.setup.settings;
@@ -249,12 +248,10 @@ fn describe_differing_members(cx: &Context<'_>, model: &HostFacts) -> Vec<String
     lines
 }
 
-/// Returns `true` if a store is not reached through a link, and has no known mount point at or below it.
 fn is_plain_directory(store: &StoreFacts) -> bool {
     store.leads_to.is_none() && !store.is_mounted() && store.mounted_below().next().is_none()
 }
 
-/// Finds what would make the first start of an installed node fail.
 pub(super) fn find_start_obstacles(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in joining_machines(cx) {

@@ -35,7 +35,6 @@ impl Joining<'_> {
         has_its_program || self.facts.has_store(&installed.data_root) || self.machine.inside
     }
 
-    /// Returns the record that KWDB's installer has left on the machine, if it describes the new node.
     fn own_installation(&self) -> Option<&Installed> {
         self.machine.installed.known()?.as_ref().filter(|i| self.is_installed_as(i))
     }
@@ -45,7 +44,6 @@ impl Joining<'_> {
     }
 }
 
-/// Returns the inspected machines of the live members.
 pub(super) fn member_machines<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> {
     let mut found: Vec<(&HostName, &Machine)> = Vec::new();
     for node in cx.obs.of_class(NodeClass::Member) {
@@ -86,8 +84,6 @@ pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Checks that each new host was installed with the cluster's start mode, and with its configured security
-/// mode.
 pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
@@ -159,7 +155,6 @@ pub(super) fn check_not_running(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns one line for each `kwbase` process that already runs on the stores of a new host.
 fn describe_node_processes(new: Joining<'_>) -> Vec<String> {
     let processes = new.machine.processes.known().map_or(&[][..], Vec::as_slice);
     let mut lines = Vec::new();
@@ -200,7 +195,6 @@ fn describe_running_unit(new: Joining<'_>) -> Option<String> {
     Some(format!("{} is {}", machine.unit_name(), unit.active))
 }
 
-/// Describes the container on a new host, if it is up and would be that of the host's node.
 fn describe_running_container(new: Joining<'_>) -> Option<String> {
     let machine = new.machine;
     let Fact::Known(Some(container)) = &machine.container else { return None };
@@ -337,7 +331,6 @@ fn open_files_needed(new: &Joining<'_>, (each, more): (u64, u64)) -> u64 {
     stores.saturating_mul(each).saturating_add(more)
 }
 
-/// Returns the new node's hard limit of open files, if it is known to be below `wanted`.
 fn open_files_limit_below(new: &Joining<'_>, wanted: u64) -> Option<u64> {
     let limit = if new.facts.by_service {
         new.facts.setup.open_files.as_ref()
@@ -347,8 +340,7 @@ fn open_files_limit_below(new: &Joining<'_>, wanted: u64) -> Option<u64> {
     limit?.hard.filter(|hard| *hard < wanted)
 }
 
-/// Checks that each new node that no service manager starts may open enough files. Only the hard limit
-/// counts, because kwbase raises its soft limit up to it (observed on V3.2.1).
+/// Only the hard limit counts, because kwbase raises its soft limit up to it (observed on V3.2.1).
 pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx).into_iter().filter(|new| !new.facts.by_service) {
@@ -368,7 +360,6 @@ pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds new hosts with low limits for open files, locked memory or memory maps.
 pub(super) fn check_limits(cx: &Context<'_>) -> Vec<Problem> {
     // Hosts often have the same limits, so report those together.
     let mut groups: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
@@ -505,7 +496,6 @@ pub(super) fn find_mild_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
     skewed_hosts(cx).into_iter().filter(|s| !s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }
 
-/// Finds new hosts whose clock is so far off that their node would shut down.
 pub(super) fn find_fatal_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
     skewed_hosts(cx).into_iter().filter(|s| s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }

@@ -19,7 +19,6 @@ pub(super) fn stopped_by_service<'a>(cx: &'a Context<'_>) -> impl Iterator<Item 
     })
 }
 
-/// Reports, for the plan, how nodes are queried, marked and stopped, if that is known.
 pub(super) fn report_how_nodes_are_controlled(cx: &Context<'_>) -> Vec<Problem> {
     let Some(means) = &cx.obs.means else { return Vec::new() };
 
@@ -69,7 +68,6 @@ fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
     lines
 }
 
-/// Returns the reason why a host cannot run kwbase commands against the cluster as root, or `None` if it can.
 fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
     if let Some(Means::CommandLine { refused: Some(refused), .. }) = &cx.obs.means
         && let Some(dir) = facts.certificates()

@@ -50,7 +50,6 @@ pub(super) fn check_details_known(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds members that are dead, or not known to be healthy.
 pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.present_nodes() {
@@ -98,7 +97,6 @@ fn liveness_evidence(node: &Node) -> Vec<String> {
     vec![format!("is_available {}, is_live {}", node.is_available, node.is_live)]
 }
 
-/// Advises how to bring a dead node back, and what to do if it does not come back.
 fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
     let diagnosis = diagnosis_of(cx, node);
     let cure = diagnosis.with_power_cut(diagnosis.cure(), cx.has_series);
@@ -112,7 +110,6 @@ fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
     format!("{cure}; if it will not come back: {}", gone::replace_or_remove_cure(cx))
 }
 
-/// Finds nodes that the change is to remove, and that are dead or not known to be healthy.
 pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in &cx.leaving {
@@ -132,7 +129,6 @@ pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds running nodes that are draining, or of which that is unknown.
 pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
     cx.running_nodes()
         .filter(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving))
@@ -152,13 +148,11 @@ pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns the running nodes that are marked as decommissioning and meet a condition.
 fn marked_nodes(cx: &Context<'_>, is_wanted: impl Fn(&Node) -> bool) -> Vec<NodeId> {
     let marked = cx.running_nodes().filter(|n| n.class == NodeClass::Leaving);
     marked.filter(|n| is_wanted(n)).map(|n| n.id).collect()
 }
 
-/// Finds nodes whose decommission is under way, unless this change takes it over.
 pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
     let cure = if cx.obs.counted_members() < MIN_MEMBERS {
         format!(
@@ -190,7 +184,6 @@ pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds nodes that are marked, empty and still running (`is_drained`), unless this change removes them.
 pub(super) fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
     cx.obs
         .of_class(NodeClass::Leaving)
@@ -360,7 +353,6 @@ pub(super) fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Finds members that the others cannot reach at the address that they advertise.
 pub(super) fn find_bad_addresses(cx: &Context<'_>) -> Vec<Problem> {
     let mut by_address: BTreeMap<&Address, Vec<NodeId>> = BTreeMap::new();
     for node in cx.obs.of_class(NodeClass::Member) {

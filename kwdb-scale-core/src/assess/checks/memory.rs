@@ -29,7 +29,6 @@ pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Returns a node's host, and the memory flags with which its process runs there.
 fn running_flags<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, MemoryFlags)> {
     let facts = cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known()?;
     let process = facts.process_at(node.address.known()?)?;

@@ -100,7 +100,6 @@ enum InRepair {
     /// It cannot refuse any change, and runs as for any other.
     Same,
     Skipped,
-    /// Its refusals become warnings.
     Warns,
     Refuses(#[cfg_attr(not(feature = "mock"), expect(dead_code, reason = "only the manual shows it"))] Cause),
 }
@@ -124,7 +123,6 @@ pub(crate) enum Input {
     Hosts,
     /// The queries of [`Details`](crate::details::Details).
     Queries,
-    /// The caller's configuration.
     Configuration,
     /// The caller's journals of other operations.
     Journals,
@@ -132,14 +130,12 @@ pub(crate) enum Input {
     StopTrial,
     /// The comparison of the rows of time-series replicas.
     Rows,
-    /// The findings of the caller's own checks.
     Caller,
 }
 
 /// A moment at which checks run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum When {
-    /// A change is planned.
     Plan,
     /// An operation starts, or ends a pause before it marks nodes.
     Start,
@@ -221,7 +217,6 @@ impl Check {
         }
     }
 
-    /// Runs the check if it applies to the change.
     pub(crate) fn run(&self, context: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
         let Some(severity) = self.severity_in(context) else { return Vec::new() };
 
@@ -272,7 +267,6 @@ impl Problem {
         problem.caused_by(why).retry(Retry::WhenFactChanges(what.to_owned()))
     }
 
-    /// Names the reason for an unknown fact that has caused this problem.
     fn caused_by(mut self, why_unknown: &str) -> Self {
         self.causes.push(why_unknown.to_owned());
         self
@@ -306,7 +300,6 @@ impl Problem {
         self.remedies(choices.into_iter().map(Remedy::Choose))
     }
 
-    /// Sets the remedy to fixing `host` and inspecting it again.
     fn inspect(self, host: &HostName) -> Self {
         self.retry(Retry::WhenFactChanges(format!("host {host}")))
             .remedies([Remedy::InspectHost(host.clone())])
@@ -317,13 +310,11 @@ impl Problem {
         self
     }
 
-    /// Makes this a warning if `is_mild`, although its check can refuse.
     fn warn_if(mut self, is_mild: bool) -> Self {
         self.at_most = if is_mild { Severity::Warn } else { Severity::Refuse };
         self
     }
 
-    /// Makes this a note if `is_harmless`.
     fn note_if(mut self, is_harmless: bool) -> Self {
         if is_harmless {
             self.at_most = Severity::Info;
@@ -337,7 +328,6 @@ impl Problem {
     }
 }
 
-/// Formats the first `most` of `items`, followed by "and N more" if there are others.
 fn truncated_list<T: std::fmt::Display>(items: impl IntoIterator<Item = T>, most: u32) -> Vec<String> {
     let all: Vec<String> = items.into_iter().map(|i| i.to_string()).collect();
     let most = usize::try_from(most).unwrap_or(usize::MAX);
@@ -349,7 +339,6 @@ fn truncated_list<T: std::fmt::Display>(items: impl IntoIterator<Item = T>, most
     lines
 }
 
-/// Applies `f` to a known fact. Returns a single problem if the fact is unknown.
 fn known_or<T>(fact: &Fact<T>, what: &str, f: impl FnOnce(&T) -> Vec<Problem>) -> Vec<Problem> {
     match fact {
         Fact::Known(value) => f(value),

@@ -6,7 +6,6 @@ use super::subjects::joining_machines;
 use crate::assess::Context;
 use crate::host_facts::{DirectoryUse, Machine};
 
-/// Returns the stores that are on the root file system, or `None` if the file system of a store is unknown.
 fn stores_on_root(machine: &Machine) -> Option<Vec<&str>> {
     let mut on_root = Vec::new();
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {

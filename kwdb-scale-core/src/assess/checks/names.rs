@@ -12,7 +12,6 @@ use crate::host_facts::HostFacts;
 use crate::observation::{Node, Reach, Service};
 use crate::topology::Address;
 
-/// Finds hosts that cannot resolve the name of a node to which their own node has to connect.
 pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
     let unresolved: Vec<_> =
         cx.obs.reach.iter().filter_map(|connection| unknown_name(cx, connection)).collect();
@@ -88,8 +87,6 @@ fn may_be_on_loopback(cx: &Context<'_>, member: &Node, new: &HostFacts) -> bool 
     advertised.is_none_or(|ip| ip.is_loopback()) || own.and_then(loopback_listener).is_some()
 }
 
-/// Returns an address at which the host's node listens for other nodes, with its IP, if that is a loopback
-/// one.
 fn loopback_listener(facts: &HostFacts) -> Option<(&Address, IpAddr)> {
     let mut listeners = facts.setup.peer_listeners.iter().filter_map(|at| Some((at, ip_on(facts, at)?)));
     listeners.find(|(_, ip)| ip.is_loopback())

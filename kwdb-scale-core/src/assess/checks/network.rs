@@ -27,7 +27,6 @@ fn describe_failure(cx: &Context<'_>, connection: &Reach) -> Option<String> {
     Some(format!("from host {} to {} ({}): {outcome}", connection.from, connection.to, connection.service))
 }
 
-/// Returns one problem that lists the failures among the `wanted` connection tests, if there are any.
 fn connection_problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
     let tested: Vec<&Reach> = cx.obs.reach.iter().filter(|connection| wanted(connection)).collect();
     let (failed, lines): (Vec<&Reach>, Vec<String>) =
@@ -99,7 +98,6 @@ pub(super) fn check_brpc(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Lists the connections from and to a new host that could not be tested.
 pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Vec<String> {
     let connections: Vec<&Reach> = cx
         .obs

@@ -158,7 +158,6 @@ pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("stop the node soon, or leave it running without draining it")]
 }
 
-/// Notes that KWDB refuses a manual rebalance for a while, if the change stops nodes.
 pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();

@@ -21,9 +21,7 @@ struct ConfiguredOwner<'a> {
 struct OwnerState<'a> {
     state: &'a str,
     is_up: bool,
-    /// Its main process id, if the host reports it.
     main_pid: Option<u32>,
-    /// The command line with which it starts its node, if known.
     starts: Option<&'a StartLine>,
     /// Describes what would restart it after a stop, and how to prevent that.
     restarted_by: Option<&'a str>,
@@ -166,7 +164,6 @@ fn retry_when_owner_changes(host: &HostName, owner: &Owner) -> Retry {
     Retry::WhenFactChanges(format!("{owner} of host {host}"))
 }
 
-/// Returns a problem if the configured unit or container does not exist, or if its state is unknown.
 fn check_owner_exists(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) -> Option<Problem> {
     let owner = owned.owner;
     let manager = match owner {
@@ -224,7 +221,6 @@ pub(super) fn check_owners(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Checks that the unit or container of a new node exists, and starts the configured node.
 fn check_joining_owner(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
     // Skip deploy.sh hosts: the script rewrites the unit before starting it, and has its own checks.
     if facts.script.is_some() {

@@ -9,12 +9,10 @@ use crate::observation::Node;
 use crate::start_command::ListenFlags;
 use crate::topology::{Address, HostName, NodeClass, PORT};
 
-/// Returns the flags of the unit or container that starts the node, if they are known.
 fn flags_of_unit(facts: &HostFacts) -> Option<&ListenFlags> {
     facts.setup.listen_flags.as_ref().filter(|flags| flags.are_of_unit)
 }
 
-/// Names the place in which the node's addresses are changed.
 fn place_of_addresses(facts: &HostFacts) -> String {
     let host = &facts.host;
     match (flags_of_unit(facts), facts.machine.as_deref()) {
@@ -136,7 +134,6 @@ fn other_port_problem(
     Problem::new(message).cure(cure)
 }
 
-/// Finds new nodes that are configured to listen on another port than they advertise.
 pub(super) fn check_configured_port(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {

@@ -20,7 +20,6 @@ fn leaving_processes<'a>(
     })
 }
 
-/// Finds leaving nodes whose process is not on their host, or does not use the configured stores.
 pub(super) fn find_unmatched_processes(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (node, facts, process) in leaving_processes(cx) {

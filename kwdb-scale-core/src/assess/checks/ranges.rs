@@ -11,7 +11,6 @@ use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 
-/// An index of ranges by id, used to describe them in messages.
 struct RangeIndex<'a>(BTreeMap<RangeId, &'a RangeRow>);
 
 impl<'a> RangeIndex<'a> {
@@ -37,7 +36,6 @@ impl<'a> RangeIndex<'a> {
     }
 }
 
-/// Reports the ranges without a live quorum, and the nodes that have to come back for them.
 pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     let health = match &cx.health {
         Fact::Known(health) => health,

@@ -34,7 +34,6 @@ pub(crate) fn copies_series(obs: &Observation, change: &Change) -> bool {
     series_ranges(obs).any(|range| !change.add.is_empty() || leaving.iter().any(|node| node.holds(range)))
 }
 
-/// Notes how many time-series ranges had the rows of their replicas compared.
 pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison() else { return Vec::new() };
 
@@ -147,7 +146,6 @@ fn ignores_short_replicas(goal: &Goal) -> bool {
     goal.extra_options().short_replicas == ShortReplicas::Ignore
 }
 
-/// Lists the reasons why a comparison of rows may be incomplete or mistaken.
 fn doubts(rows: &Comparison) -> Vec<String> {
     let mut lines = Vec::new();
     if rows.ranges != Some(rows.compared) {

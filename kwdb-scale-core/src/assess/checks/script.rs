@@ -8,7 +8,6 @@ use crate::fact::Fact;
 use crate::host_facts::ScriptFacts;
 use crate::topology::HostName;
 
-/// Returns the facts about `deploy.sh` on a host, if the host uses it.
 pub(super) fn facts_for<'a>(cx: &Context<'a>, host: &HostName) -> Option<&'a Fact<ScriptFacts>> {
     cx.host_facts(host)?.script.as_ref()
 }
@@ -43,7 +42,6 @@ fn facts_or_report<'a>(
     }
 }
 
-/// Finds the reasons why `deploy.sh join` cannot add a node on a new host.
 pub(super) fn check_can_join(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
@@ -124,7 +122,6 @@ fn describe_differing_ca(cx: &Context<'_>, fingerprint: &str) -> Option<String> 
     Some(format!("on host {member} ({})", brief(other)))
 }
 
-/// Returns the reason why the certificate archive on a new host could not be read, if there is one.
 pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Option<String> {
     let why = facts_for(cx, host)?.known()?.archive_authority.as_ref()?.why_unknown()?;
     Some(format!("what the archive of certificates holds: {why}"))
@@ -135,7 +132,6 @@ pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Option<String>
 const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without install_dir and the other \
                          keys of deploy.sh, and with owner = \"systemd\"";
 
-/// Finds the reasons why `deploy.sh decommission` cannot mark exactly the leaving nodes.
 pub(super) fn check_can_mark(cx: &Context<'_>) -> Vec<Problem> {
     if !marks_on_hosts(cx) {
         return Vec::new();

@@ -15,7 +15,6 @@ use crate::policy::{MIN_MEMBERS, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{OldData, Redistribution};
 use crate::topology::HostName;
 
-/// Returns the bytes on a node's separate time-series disk, if it is known to have one.
 fn separate_disk_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
     let own = cx.disks().of_series(node).ok()?.filter(|disk| disk.is_own)?;
     Some(cx.disks().series_bytes(node, &own))
@@ -46,7 +45,6 @@ fn estimate_bytes_from_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
     Some(per_replica.saturating_mul(series_replicas(ranges, &[node])))
 }
 
-/// Returns the time-series data that has to move off a leaving node.
 fn series_load(cx: &Context<'_>, node: &Node) -> Load {
     let bytes =
         estimate_bytes_from_peers(cx, node).unwrap_or_else(|| unreplaced_bytes(node, series_bytes(cx, node)));
@@ -76,7 +74,6 @@ impl ReceivingDisk {
         }
     }
 
-    /// Returns the maximum number of bytes that may be used.
     fn limit(&self) -> u64 {
         self.disk.room / 1000 * PROJECTED_PERMILLE
     }
@@ -141,7 +138,6 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Checks that the time-series disk of each remaining member has room for its share of the leaving data.
 fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
     let series_inflow = cx.flow().inflow(cx.leaving.iter().map(|node| series_load(cx, node)));
 
@@ -161,8 +157,6 @@ fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns a problem if `target`, the time-series disk of `node`, has no room for its share of `inflow`, the
-/// data that moves off the leaving nodes.
 fn check_member_room(
     cx: &Context<'_>,
     node: &Node,
@@ -289,7 +283,6 @@ fn balances_series(cx: &Context<'_>) -> bool {
     cx.moves_series() && !is_off
 }
 
-/// Finds nodes whose time-series disk or data cannot be measured, if the cluster has such data or such disks.
 pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let disks = cx.disks();
     let mut found = Vec::new();

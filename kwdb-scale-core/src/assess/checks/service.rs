@@ -14,7 +14,6 @@ use crate::version::Version;
 /// Maximum number of `--join` addresses that KWDB's manual recommends.
 const MAX_JOIN_ADDRESSES: usize = 5;
 
-/// Returns the unit that runs the node of a host.
 pub(super) fn running_unit(facts: &HostFacts) -> Option<&Unit> {
     let machine = facts.machine.as_deref()?;
     let unit = machine.unit.known()?.as_ref().filter(|unit| unit.is_up())?;
@@ -23,7 +22,6 @@ pub(super) fn running_unit(facts: &HostFacts) -> Option<&Unit> {
     (matches!(machine.owner, Owner::Systemd { .. }) || is_main).then_some(unit)
 }
 
-/// Returns the hosts of the live members, with the units that run their nodes.
 fn member_units<'a>(hosts: &HostMap<'a>) -> impl Iterator<Item = (&'a HostName, &'a Unit)> {
     let obs = hosts.observation;
     obs.of_class(NodeClass::Member).filter_map(move |node| {
@@ -80,7 +78,6 @@ pub(super) fn find_disabled_units(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Finds new nodes that no service manager would run, although units run the members.
 pub(super) fn check_has_service_manager(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     let Some((member, _)) = member_units(&cx.hosts).next() else { return Vec::new() };
@@ -108,7 +105,6 @@ pub(super) fn check_has_service_manager(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns the joining hosts whose node runs neither in a service nor in a container.
 fn hosts_started_by_login<'a>(cx: &Context<'a>) -> impl Iterator<Item = Joining<'a>> {
     joining_machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside)
 }

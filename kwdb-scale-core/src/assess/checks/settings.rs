@@ -42,7 +42,6 @@ fn describe_job(job: &JobRow) -> String {
     format!("{} {} ({}): {short}", job.job_type, job.job_id, job.status)
 }
 
-/// Reports that the cluster settings could not be read.
 pub(super) fn check_known(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.settings, "the list of cluster settings", |_| Vec::new())
 }
@@ -51,7 +50,6 @@ pub(super) fn is_off(cx: &Context<'_>, name: &str) -> bool {
     matches!(cx.obs.setting(name), Fact::Known(Some(value)) if value.eq_ignore_ascii_case("false"))
 }
 
-/// Returns `true` if a plan has to switch the redistribution of time-series ranges off.
 pub(crate) fn switches_rebalance_off(observation: &Observation, request: &Request) -> Result<bool, String> {
     match request.options.redistribution {
         Redistribution::Leave => Ok(false),

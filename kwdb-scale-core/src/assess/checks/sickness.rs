@@ -7,12 +7,10 @@ use crate::fact::Fact;
 use crate::observation::Node;
 use crate::topology::HostName;
 
-/// Returns the diagnosis of a node that a check has found not to be alive.
 pub(super) fn diagnosis_of(cx: &Context<'_>, node: &Node) -> Diagnosis {
     diagnose(cx.obs, node.id, clue_from_host(cx, node)).unwrap_or(Diagnosis::Unknown)
 }
 
-/// Returns a sentence that names a node and says what is wrong with it.
 pub(super) fn describe(cx: &Context<'_>, node: &Node) -> String {
     diagnosis_of(cx, node).describe(&[name(node)])
 }

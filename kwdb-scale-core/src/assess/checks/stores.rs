@@ -93,7 +93,6 @@ pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
 const MOVE_CORRUPT_STORE: &str =
     "if that store is corrupt, move it aside, keep it until the repair has ended, and plan again";
 
-/// Reports that a store of the joining `host` belongs to `node`, which is not removed.
 fn other_nodes_store_problem(cx: &Context<'_>, host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
     let retry = Retry::WhenFactChanges(format!("store of host {host}"));
     if let Some(clone) = cx.host_facts(host).and_then(|facts| ClonedHost::find(cx, facts)) {
@@ -166,7 +165,6 @@ fn nonempty_store_problem(
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
 }
 
-/// Returns a way to clear a host's old data that would not be refused. Prefers moving it aside.
 fn allowed_clearing_choice(cx: &Context<'_>, host: &HostName) -> Option<Choice> {
     let old = OldDataOf::find(&cx.hosts, host)?;
     if clearing_refusals(cx, host, &old, OldData::MoveAside).is_empty() {
@@ -187,7 +185,6 @@ fn foreign_entries(
     (foreign_entries.len() < names.len()).then_some(foreign_entries)
 }
 
-/// Describes a store directory that contains only files that are not KWDB's.
 fn foreign_files_problem(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
     Problem::new(format!("store {} of host {host} is not empty, and its files are not KWDB's", store.path))
         .evidence([format!("found: {}", first_names(names))])
@@ -206,8 +203,6 @@ fn suggest_exec_prefix(problem: Problem) -> Problem {
         .cure("give the host an exec_prefix that needs no running container")
 }
 
-/// Returns `true` if `exec_prefix` leads into the node's own container, and that container exists but is not
-/// running.
 fn is_container_stopped(facts: &HostFacts) -> bool {
     let machine = facts.machine.as_deref().filter(|m| m.inside && matches!(m.owner, Owner::Container { .. }));
     let container = machine.and_then(|m| m.container.known()?.as_ref());
@@ -368,7 +363,6 @@ fn odd_names_problem(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     Some(Problem::new(message).cure("move them away by hand"))
 }
 
-/// Returns a problem for each reason that [`assess_wipe_safety`] gives against clearing the old data.
 fn wipe_objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let problem = |o: Finding| Problem {
         evidence: o.evidence,
@@ -389,8 +383,6 @@ fn assess_wipe_safety(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
     }
 }
 
-/// Returns the reasons why the `old` stores cannot be deleted, or cannot be moved aside, whichever `fate`
-/// asks for. Each comes with a cure by hand.
 fn delete_or_move_obstacles(
     cx: &Context<'_>,
     host: &HostName,
@@ -431,7 +423,6 @@ fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> V
     found
 }
 
-/// Returns the reason why a store cannot be moved aside, with a manual cure.
 fn move_obstacle(cx: &Context<'_>, host: &HostName, store: &StoreFacts) -> Option<(String, &'static str)> {
     let path = &store.path;
     if is_mounted(cx.obs, host, store) {
@@ -529,7 +520,6 @@ fn is_clearable_path(path: &str) -> bool {
     is_normalized && parts.len() >= 2 && !is_home && !is_in_system_tree && !SHARED_PARENTS.contains(&path)
 }
 
-/// Announces the old data that the plan deletes or moves aside on each joining host.
 pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {

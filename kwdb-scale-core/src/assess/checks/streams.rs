@@ -26,7 +26,6 @@ fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
     }
 }
 
-/// Refuses the change while a stream is enabled or that is unknown, unless the request ignores streams.
 pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
     if ignores_streams(&cx.request.operation) {
         return Vec::new();

@@ -7,12 +7,10 @@ use crate::observation::{Means, Node};
 use crate::request::Request;
 use crate::topology::HostName;
 
-/// Returns the facts of the joining hosts that could be inspected.
 pub(super) fn joining<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
     cx.change.add.iter().filter_map(|host| Some((host, cx.host_facts(host)?))).collect()
 }
 
-/// A joining host, with the facts of its machine.
 #[derive(Clone, Copy)]
 pub(super) struct Joining<'a> {
     pub(super) host: &'a HostName,
@@ -20,7 +18,6 @@ pub(super) struct Joining<'a> {
     pub(super) machine: &'a Machine,
 }
 
-/// Returns the joining hosts whose machines could be inspected.
 pub(super) fn joining_machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     let all = cx.change.add.iter().filter_map(|host| {
         let facts = cx.host_facts(host)?;
@@ -29,7 +26,6 @@ pub(super) fn joining_machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     all.collect()
 }
 
-/// Returns `true` if the unit that is to run a host's node does not exist.
 pub(super) fn lacks_unit(facts: &HostFacts) -> bool {
     facts.machine.as_deref().is_some_and(|machine| {
         machine.unit == Fact::Known(None) && matches!(machine.owner, Owner::Systemd { .. })

@@ -9,7 +9,6 @@ use crate::observation::gone::is_down;
 use crate::policy::is_default;
 use crate::topology::{NodeClass, format_node_ids};
 
-/// Checks that `--take-over` names only live nodes that are marked already, and that no member is down.
 pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.operation.takes_over() {
         return Vec::new();
@@ -40,7 +39,6 @@ pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns a problem if a live node is marked while a member is down.
 fn members_down_problem(cx: &Context<'_>) -> Option<Problem> {
     let live = cx.adopted_and_up();
     let members =

@@ -301,7 +301,6 @@ struct Blocked<'a> {
     problem: Problem,
 }
 
-/// Returns the zones whose constraints may keep replicas on the leaving nodes.
 fn blocked_zones<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
     zones
         .iter()
@@ -366,7 +365,6 @@ pub(super) fn find_blocking_constraints(cx: &Context<'_>) -> Vec<Problem> {
     })
 }
 
-/// Maps the name of each leaving node to its locality.
 fn leaving_localities_by_name(cx: &Context<'_>) -> BTreeMap<String, String> {
     cx.leaving.iter().filter_map(|n| Some((name(n), n.locality.known()?.to_string()))).collect()
 }

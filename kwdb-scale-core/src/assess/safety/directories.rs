@@ -9,7 +9,6 @@ use crate::topology::{Address, HostName, NodeClass, NodeId, format_node_ids};
 pub(crate) const KEEP_EXPORTS: &str =
     "before the host is wiped, move the exports that you need to another machine, and empty that directory";
 
-/// Describes one of the [exports](HostFacts::exports) of a host.
 pub(crate) fn exports_message(host: &HostName, path: &str, why_unknown: Option<&str>) -> String {
     match why_unknown {
         None => format!("{path} of host {host} holds exports, which KWDB does not copy to other nodes"),

@@ -17,7 +17,6 @@ use crate::rows::RangeRow;
 use crate::shrinking::shrinking;
 use crate::topology::{NodeClass, NodeId, StoreId, format_node_ids};
 
-/// Maximum number of ranges listed in one message.
 const MAX_LISTED_RANGES: usize = 10;
 
 /// Answers yes if every range would keep a live quorum when all of `nodes` stop now, together.
@@ -96,12 +95,10 @@ fn check_removals(answer: &mut Answer, obs: &Observation) {
     }
 }
 
-/// Returns `true` if a node is known to be live and not draining.
 fn is_serving(node: &Node, now: Timestamp) -> bool {
     node.expiration.known().is_some_and(|expiration| *expiration > now) && node.draining == Fact::Known(false)
 }
 
-/// Makes `answer` no if a range would have no quorum once the nodes in `answer.nodes` stop.
 fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], now: Timestamp) {
     let mut stopping: BTreeSet<StoreId> = BTreeSet::new();
     let mut up: BTreeSet<StoreId> = BTreeSet::new();

@@ -105,8 +105,6 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     answer
 }
 
-/// Adds reasons against wiping a node to `answer`, unless it is removed, has no replica, and the other
-/// gateways agree.
 fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.class != NodeClass::Removed {
@@ -147,8 +145,6 @@ fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     require_gateways_agree(answer, obs, id);
 }
 
-/// Adds a reason against wiping the node to `answer`, unless both the node's replica count and the list of
-/// ranges show no replica on its stores.
 fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.stores.is_empty() {
@@ -176,8 +172,6 @@ fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     }
 }
 
-/// Adds a reason against wiping the node for each other gateway that answered, but does not see it as marked
-/// and down.
 fn require_gateways_agree(answer: &mut Answer, obs: &Observation, id: NodeId) {
     for view in &obs.other_views {
         let Fact::Known(rows) = &view.liveness else { continue };

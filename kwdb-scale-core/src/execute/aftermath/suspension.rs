@@ -77,7 +77,6 @@ impl Ledger {
         Request { operation: Goal::Replace { nodes, hosts }, ..self.plan.request.clone() }
     }
 
-    /// Returns a request to remove `nodes` with the options of this operation.
     pub(in crate::execute) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
         let Options { finish, drain, pace, batch, .. } = self.plan.request.options;
         let goal = Goal::ScaleIn { nodes: nodes.into_iter().map(NodeRef::Id).collect() };

@@ -92,7 +92,6 @@ impl Phase {
         }
     }
 
-    /// Makes the transition for one input.
     pub(in crate::execute) fn advance(&mut self, input: Input<'_>) -> Response {
         match (&mut *self, input) {
             (phase, Input::RollCall(sighting)) => {
@@ -200,7 +199,6 @@ impl Phase {
         matches!(self, Self::Counting | Self::Dropping { .. } | Self::Proving(_))
     }
 
-    /// Returns the ranges that are known to have surplus replicas.
     pub(in crate::execute) fn ranges(&self) -> &[ShrinkingRange] {
         if let Self::Dropping { ranges, .. } = self { ranges } else { &[] }
     }

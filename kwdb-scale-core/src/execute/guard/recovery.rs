@@ -8,7 +8,6 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::journal::Retreats;
 
-/// The data of [`Phase::Recommissioned`](super::Phase::Recommissioned).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Recovering {
     /// The witnesses of the last poll have seen the marks cleared.

@@ -19,7 +19,6 @@ pub(in crate::execute) struct Sighting {
     pub(super) is_count_overdue: bool,
 }
 
-/// A remaining member that is down or draining.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::execute) struct Trouble {
     pub member: NodeId,
@@ -34,7 +33,6 @@ pub(super) struct LeavingNode {
     pub may_be_live: bool,
 }
 
-/// The time since the current step began, and since its last action.
 #[derive(Clone, Copy)]
 pub(in crate::execute) struct Timing {
     pub since_entry: Option<SignedDuration>,

@@ -51,7 +51,6 @@ impl Danger {
         }
     }
 
-    /// Returns the danger that follows an input.
     fn after(self, input: &Input<'_>) -> Self {
         match (self, input) {
             (Self::Uncounted, Input::Recorded { is_recommissioned: true }) => {

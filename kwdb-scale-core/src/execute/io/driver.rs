@@ -190,7 +190,6 @@ impl Driver {
         self.listeners.retain(|listener| listener.unbounded_send(progress.clone()).is_ok());
     }
 
-    /// Returns the tracing span of the current step, which is created when the step changes.
     fn current_span(&mut self) -> Span {
         let position = self.machine.position();
         self.span.take_if(|(earlier, _)| *earlier != position);
@@ -358,7 +357,6 @@ impl Driver {
     }
 }
 
-/// Performs a poll. If the poll includes checks, also gathers their inputs and runs them.
 async fn poll_and_check(
     ports: &Ports,
     machine: &Machine,

@@ -316,7 +316,6 @@ pub async fn observe_id(facts: &dyn FactSource, rules: &SeedRules) -> Result<Clu
 /// The gateway of an observation.
 struct Primary {
     address: Address,
-    /// Its replies so far.
     replies: Vec<Reply>,
     /// The replies of the seeds that belong to another cluster.
     skipped: Vec<Reply>,
@@ -337,7 +336,6 @@ enum Greeting {
     Failed(PortError),
 }
 
-/// Prepares to ask one seed after another for its cluster id and liveness (see [`greet`]).
 fn greet_seeds<'a>(
     facts: &'a dyn FactSource,
     rules: &'a SeedRules,
@@ -383,7 +381,6 @@ async fn choose_primary(turns: &mut Turns<'_, Greeting>, rules: &SeedRules) -> R
     }
 }
 
-/// Sends the first queries to a seed, to learn its cluster and how fit it is as a gateway.
 async fn greet(
     facts: &dyn FactSource,
     rules: &SeedRules,
@@ -420,7 +417,6 @@ fn shows_expired(liveness: &Reply, node: NodeId) -> bool {
     rows.iter().any(|row| row.node_id == node && row.expiration.is_some_and(|end| end <= answer.server_time))
 }
 
-/// Returns through how many further gateways the membership is read.
 fn other_views_wanted(request: Option<&Request>) -> usize {
     // Ask all members when removing dead nodes, because a node counts as dead only if no member sees it live.
     // Do the same in a one-by-one replacement, where the first node to leave may be one of the gateways.
@@ -460,7 +456,6 @@ fn is_usable(rules: &SeedRules, reply: &Reply) -> bool {
     reply.result.as_ref().is_ok_and(|answer| rules.reject_other_cluster(answer).is_none())
 }
 
-/// Counts the gateways that have reported the liveness of the nodes.
 fn count_views(replies: &[Reply]) -> usize {
     replies.iter().filter(|reply| reply.query == Query::Liveness && reply.result.is_ok()).count()
 }
@@ -503,8 +498,6 @@ pub(super) async fn observe_hosts(
     }
 }
 
-/// Returns the facts of the hosts that matter to `request`, and the tested connections between the joining
-/// hosts and the members.
 async fn inspect_hosts_and_connections(
     lifecycle: &dyn NodeLifecycle,
     observation: &Observation,
@@ -674,7 +667,6 @@ fn other_gateways(
 }
 
 struct HostsOfInterest {
-    /// New hosts of the request.
     joining: BTreeSet<HostName>,
     /// The control host, and the hosts of all nodes that are not removed. New hosts are compared with these,
     /// decommission commands may run on them, and they may leave.

@@ -326,7 +326,6 @@ fn join_violations(violations: &[Violation]) -> String {
     violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// Describes the end of an operation that cannot be resumed.
 fn describe_final_end(end: &End) -> String {
     match end {
         End::Done(_) => "it is done".to_owned(),

@@ -27,7 +27,6 @@ use crate::util::time::later;
 /// Deadline for a decommission status request, which scans the meta ranges.
 const STATUS_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Deadline for a readiness request.
 const READY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Deadline for inspecting certificates, so that a hung issuer cannot block the poll. It spans several of the
@@ -102,7 +101,6 @@ async fn fetch(
     }
 }
 
-/// Returns the reply for a result, or `None` if the source does not support an optional query.
 pub(super) fn reply_if_supported(
     gateway: &Address,
     query: &Query,
@@ -169,7 +167,6 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     looked
 }
 
-/// The replies of one gateway in a poll, and how long its queries took.
 #[derive(Default)]
 struct GatewayPoll {
     replies: Vec<Reply>,
@@ -260,7 +257,6 @@ async fn inspect_hosts(ports: &Ports, look: &Look) -> BTreeMap<HostName, Fact<Ho
     join_all(inspections).await.into_iter().collect()
 }
 
-/// Inspects a host, and adds its log and the connections to it if the poll asks for them.
 async fn inspect_host(ports: &Ports, look: &Look, host: &HostName) -> Result<HostFacts, PortError> {
     let mut facts = ports.lifecycle.inspect(host).await?;
 
@@ -318,12 +314,10 @@ async fn find_running_actions(ports: &Ports, look: &Look) -> Vec<(Act, Fact<Opti
     join_all(requests).await
 }
 
-/// Converts the result of a port to a fact, which is unknown if the port failed.
 pub(super) fn fact_from<T>(result: Result<T, PortError>) -> Fact<T> {
     result.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known)
 }
 
-/// Awaits a call to a port for at most `deadline`.
 async fn within<T>(
     clock: &dyn Clock,
     deadline: SignedDuration,
@@ -381,7 +375,6 @@ fn replicas_if_marked(statuses: &[DecommissionStatus], node: NodeId) -> Option<u
     status.decommissioning.then_some(status.replicas)
 }
 
-/// Performs the action of an order, and abandons it at its time limit.
 pub(super) async fn perform_act(
     ports: &Ports,
     ledger: &Ledger,
@@ -390,7 +383,6 @@ pub(super) async fn perform_act(
     within(&*ports.clock, order.time_limit(), "the action", call_port(ports, ledger, order)).await
 }
 
-/// Performs the action of an order through the port that is responsible for it.
 async fn call_port(ports: &Ports, ledger: &Ledger, order: &Order) -> Result<ActResult, PortError> {
     let via = &order.via;
     let deadline = order.deadline.unsigned_abs();

@@ -14,7 +14,6 @@ use crate::request::{InventoryHost, Request};
 use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Capabilities;
 
-/// Deadline for one connection attempt.
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Tests all connections concurrently: from each joining host to each member's addresses, and from each
@@ -79,7 +78,6 @@ pub(super) async fn resolve_names(
     join_all(lookups).await;
 }
 
-/// Returns the DNS names that a host's node connects to and listens at.
 fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String> {
     let outgoing = connections.iter().filter(|connection| connection.from == facts.host);
     let peers: Vec<&Address> = outgoing.map(|connection| &connection.to).collect();
@@ -92,7 +90,6 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     peers.into_iter().chain(&facts.setup.peer_listeners).filter_map(Address::dns_name).collect()
 }
 
-/// Tries to connect from `host` to each address, and returns one result for each.
 pub(super) async fn connect_from(
     lifecycle: &dyn NodeLifecycle,
     host: &HostName,
@@ -131,7 +128,6 @@ fn configured_addresses(entry: &InventoryHost, has_brpc: bool) -> Vec<(Service, 
     by_service(&entry.address, sql, brpc)
 }
 
-/// Pairs each address that is given with its service.
 fn by_service(rpc: &Address, sql: Option<&Address>, brpc: Option<&Address>) -> Vec<(Service, Address)> {
     let all = [(Service::Rpc, Some(rpc)), (Service::Sql, sql), (Service::Brpc, brpc)];
     all.into_iter().filter_map(|(service, address)| Some((service, address?.clone()))).collect()

@@ -30,11 +30,9 @@ pub(in crate::execute) enum Input {
     /// The result of [`LockGuard::lapses`](crate::ports::LockGuard::lapses).
     Lease(Result<u32, PortError>),
     Extended(Extension),
-    /// A port has panicked with this message.
     Panicked(String),
 }
 
-/// The next thing for the driver to do.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one at a time")]
 pub(in crate::execute) enum Output {
@@ -79,7 +77,6 @@ pub(in crate::execute) enum JournalState {
     Failed(PortError),
 }
 
-/// The result of [`Output::ExtendLease`].
 #[derive(Debug)]
 pub(in crate::execute) enum Extension {
     Granted,

@@ -196,7 +196,6 @@ impl Machine {
         self.state.ranked_members(at)
     }
 
-    /// Returns the observation on which the checks of a poll must run.
     pub(super) fn observation(&self, looked: &Looked) -> Observation {
         sight::observation(&self.state, looked)
     }

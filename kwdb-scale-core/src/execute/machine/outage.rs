@@ -18,7 +18,6 @@ use crate::observation::{Node, Observation};
 use crate::plan::Step;
 use crate::topology::{NodeClass, NodeId};
 
-/// An outage of the shared store that the run is waiting out.
 #[derive(Debug)]
 pub(super) struct Outage {
     pub since: Timestamp,
@@ -40,7 +39,6 @@ pub(super) fn may_wait(state: &State, failure: &Failure) -> bool {
     failure.is_store_outage() && state.ledger.admitted && !delays_repair && !is_stopping
 }
 
-/// Adds the queries that [`find_death_or_foreign_mark`] needs to a poll.
 pub(super) fn add_liveness_queries(state: &State, at: Timestamp, look: &mut Look) {
     for (gateway, query) in roll_call::asks(state.gateways(at)) {
         look.add(&gateway, query);

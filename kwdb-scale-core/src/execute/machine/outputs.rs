@@ -200,7 +200,6 @@ impl Machine {
         })
     }
 
-    /// Returns the output that compares the rows of time-series replicas, if that is due.
     fn due_comparison(&self, at: Timestamp) -> Option<Output> {
         let state = &self.state;
         if !state.is_comparison_due() {

@@ -61,7 +61,6 @@ impl Urgency {
     }
 }
 
-/// An error of the journal or the lock that prevents further work.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     subject: &'static str,
@@ -86,7 +85,6 @@ impl Failure {
         self.error.chain()
     }
 
-    /// Returns the stop that this failure of the journal or the lock causes, with advice on what to do next.
     pub(super) fn to_stop(&self) -> Stopped {
         let message = format!("{} failed, so nothing more is done: {}", self.subject, self.error.chain());
         let next = match self.error.kind() {

@@ -166,7 +166,6 @@ impl Machine {
         self.refuse_action(PortErrorKind::Unreachable, message.to_owned());
     }
 
-    /// Answers an action with a failure, without performing it.
     pub(super) fn refuse_action(&mut self, kind: PortErrorKind, message: String) {
         self.turn = Turn::Sync;
         self.answer = Some(Event::Acted(ActResult::Failed { kind, message }));

@@ -131,7 +131,6 @@ impl Transition<'_> {
         self.begin(Stage::Undo);
     }
 
-    /// Enters a stage, announces it if it is a step of the plan, and polls.
     pub(super) fn begin(&mut self, stage: Stage) {
         self.state.enter(stage, self.at);
 
@@ -436,7 +435,6 @@ impl Transition<'_> {
         self.wait(format!("the cluster to be healthy before the start: {first}"));
     }
 
-    /// Queues the record of an action, and then the action.
     fn queue_action(&mut self, act: Act) {
         let Some(order) = self.prepare_order(act.clone()) else {
             let message = "the plan has no remaining member to work through";
@@ -494,7 +492,6 @@ impl Transition<'_> {
         Some(order)
     }
 
-    /// Journals the result of an action, and polls to see its effect.
     fn finish_action(&mut self, result: ActResult) {
         let state = &mut *self.state;
         state.timers.end_action(self.at);
@@ -549,7 +546,6 @@ impl Transition<'_> {
         self.sleep(later(self.at, self.state.policy().poll), waiting_for);
     }
 
-    /// Journals the result of the running hook, and warns if it has failed.
     pub(super) fn finish_hook(&mut self, result: Result<(), String>) {
         if self.state.has_ended() {
             return;

@@ -211,7 +211,6 @@ impl<'a> Counter<'a> {
         voters(&self.obs) != earlier
     }
 
-    /// Compares the replicas of one range.
     async fn judge(&mut self, id: RangeId) -> Result<Standing, Skip> {
         // The range may have disappeared since it was listed.
         let range = self.obs.range(id).cloned().ok_or(Skip::TooFewReplicas)?;
@@ -248,7 +247,6 @@ impl<'a> Counter<'a> {
         Ok(nodes)
     }
 
-    /// Counts the rows of a range on each of `nodes`.
     async fn count(&mut self, range: RangeId, nodes: &[NodeId]) -> Result<Counts, Skip> {
         if self.is_halted {
             return Err(Skip::Failed);
@@ -309,7 +307,6 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// Returns the ranges of tables with a retention, if that may explain a difference.
     async fn read_expiring_ranges(&self) -> BTreeSet<RangeId> {
         if self.is_halted || !self.standings.values().any(|standing| matches!(standing, Standing::Differs(_)))
         {
@@ -384,7 +381,6 @@ impl Standing {
     }
 }
 
-/// Reads where the replicas are, and which nodes are live.
 async fn observe_replicas(ports: &Ports, gateway: &Address) -> Observation {
     let mut replies = Vec::new();
     for query in [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges] {

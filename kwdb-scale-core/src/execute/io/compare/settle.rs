@@ -76,7 +76,6 @@ impl Counter<'_> {
         offsets.max().unwrap_or(SharedFlags::default().max_offset)
     }
 
-    /// Counts the ranges that are due, waits, and counts them again.
     async fn run_round(&mut self, least_gap: SignedDuration, control: Control<'_>) {
         let began = self.now();
         let due = self.due_ranges();
@@ -120,7 +119,6 @@ impl Counter<'_> {
         ranges
     }
 
-    /// Makes the first count of a range's round.
     async fn count_suspects(&mut self, id: RangeId) -> Option<(RangeRow, Counts)> {
         // The table has been dropped, or the range merged into another.
         let Some(range) = self.obs.range(id).cloned() else {

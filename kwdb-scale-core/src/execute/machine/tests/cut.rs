@@ -4,7 +4,6 @@
 use super::run::Cut;
 use super::*;
 
-/// Runs a scale-in of node 4, which is cut off as soon as it is empty.
 fn scale_in_with(cut: Cut) -> (World, End, Vec<Record>) {
     let world = World::new(4);
     let plan = make_plan(&world, scale_in_of(&[4]));
@@ -29,7 +28,6 @@ fn a_partitioned_node_is_not_reported_as_removed() {
     assert!(advice.contains("make host h4 reachable") && !advice.contains("do nothing"), "{advice}");
 }
 
-/// Node 4 is scaled in, and loses its network for a while as soon as it is empty.
 #[test]
 fn a_partitioned_node_is_stopped_once_it_is_reachable_again() {
     let (world, end, _) = scale_in_with(Cut::ForPolls(5));

@@ -9,7 +9,6 @@ use crate::request::Certificates;
 
 use super::*;
 
-/// Returns an inspection that finds the join script `joining`, and the leftover files `remains`.
 fn inspection(joining: Option<Fact<String>>, remains: &[&str]) -> CertificateFacts {
     let remains = remains.iter().map(|r| (*r).to_owned()).collect();
     CertificateFacts { joining, remains, ..CertificateFacts::default() }
@@ -123,7 +122,6 @@ fn undo_waits_before_restoring_if_the_join_script_cannot_be_checked() {
     assert!(matches!(end, End::Stopped(_)), "a file is left, so the undo must not claim success: {end:?}");
 }
 
-/// Appends a failed outcome to a journal that ends with an intent.
 fn record_failure_of_last_action(run: &mut Run) {
     let last = run.store.records.len() - 1;
     let Record::Intent { step, .. } = run.store.records[last] else { panic!("{:?}", run.store.records) };

@@ -77,7 +77,6 @@ fn run_with_step(mut world: World, plan: Plan, before_action: fn(&mut World)) ->
     (records, waits)
 }
 
-/// The ids of the nodes that a plan removes.
 struct LeavingNodes<'a>(&'a [u32]);
 
 /// The numbers of the hosts that a plan adds.
@@ -111,7 +110,6 @@ const ACTIONS_OF_A_SCALE_IN: [ActFilter; 3] = [
     |act| matches!(act, Act::Stop { .. }),
 ];
 
-/// In each case, one action of a scale-in fails for a minute from its first attempt.
 #[test]
 fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
     for act in ACTIONS_OF_A_SCALE_IN {

@@ -10,7 +10,6 @@ fn admitted_ledger(operation: Goal) -> Ledger {
     ledger
 }
 
-/// Lists the changes of the newer operation that an undo of the older one would revert.
 fn undo_conflicts(older: &Ledger, newer: &Ledger) -> Vec<String> {
     older.undo_overlap(newer).iter().map(ToString::to_string).collect()
 }

@@ -50,14 +50,12 @@ pub(super) enum Mishap {
     CrashInNextActThenUndo(u8),
 }
 
-/// How long a node stays cut off from the network.
 #[derive(Clone, Copy)]
 pub(super) enum Cut {
     ForPolls(usize),
     ForEver,
 }
 
-/// A predicate that selects actions.
 pub(super) type ActFilter = fn(&Act) -> bool;
 
 pub(super) struct Run {
@@ -268,7 +266,6 @@ impl Run {
         }
     }
 
-    /// Like [`run`](Self::run), without a script of mishaps.
     pub(super) fn run_to_end(self) -> (World, End, Vec<Record>) {
         self.run(&[])
     }

@@ -38,7 +38,6 @@ pub(super) struct Store {
     pub is_shared: bool,
     /// A trouble that begins when the record with this index is appended.
     pub trouble_at_record: Option<(usize, Trouble)>,
-    /// The durable records.
     pub records: Vec<Record>,
     queued: Vec<Record>,
     failure: Option<PortError>,

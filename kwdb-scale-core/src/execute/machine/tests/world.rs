@@ -58,7 +58,6 @@ pub(crate) struct World {
     pub(crate) nodes: BTreeMap<u32, Node>,
     pub(crate) ranges: Vec<Vec<u32>>,
     pub(crate) does_allocator_run: bool,
-    /// The text of each `Progress::Detail`.
     pub(crate) details: Vec<String>,
     /// Every range is being copied to this node until this time.
     pub(crate) copying: Option<(u32, Timestamp)>,
@@ -70,7 +69,6 @@ pub(crate) struct World {
     pub(crate) silent: BTreeSet<u32>,
     /// Nodes that are running but unreachable, so that the others see their liveness as expired.
     pub(crate) cut: BTreeSet<u32>,
-    /// `true` if a service manager owns the nodes' processes.
     pub(crate) has_service_manager: bool,
     /// Nodes that were stopped through their service manager, so that it does not restart them.
     pub(crate) disabled: BTreeSet<u32>,
@@ -80,7 +78,6 @@ pub(crate) struct World {
     restarts: BTreeMap<u32, Timestamp>,
     /// If set, the process state that is reported instead of the real one.
     pub(crate) process: Option<ProcessState>,
-    /// `true` if stops fail because hosts are unreachable.
     pub(crate) are_hosts_unreachable: bool,
     /// `true` if it cannot be checked whether an earlier action is still running.
     pub(crate) hides_running_actions: bool,
@@ -89,7 +86,6 @@ pub(crate) struct World {
     pub(crate) not_ready_answers: usize,
     /// `true` if the replicate queues grow with every request.
     pub(crate) do_queues_grow: bool,
-    /// Ranges that servers were asked to process.
     pub(crate) requested_ranges: Vec<RangeId>,
     /// For each member, extra replicas that its decommission status reports beyond the real ones. `None` if
     /// the port has no status.
@@ -98,7 +94,6 @@ pub(crate) struct World {
     pub(crate) asked_for_status: BTreeSet<Vec<u32>>,
     /// The results of successive certificate inspections. The last one repeats.
     pub(crate) certificates: Vec<CertificateFacts>,
-    /// The result of the most recent certificate inspection.
     last_certificates: Option<CertificateFacts>,
     settings: BTreeMap<String, String>,
 }
@@ -155,7 +150,6 @@ impl World {
         Self { factor: 5, ranges: vec![vec![1, 2, 3, 4, 5]; 6], ..Self::new(5) }
     }
 
-    /// Returns `true` if the other nodes receive this node's heartbeats.
     fn is_heard(&self, id: u32) -> bool {
         self.nodes[&id].up && !self.cut.contains(&id)
     }
@@ -485,7 +479,6 @@ impl World {
         again.unwrap_or_else(|| Timestamp::from_second(1_700_000_000).unwrap())
     }
 
-    /// Applies the restarts and actions that are due.
     pub(crate) fn catch_up(&mut self) {
         let now = self.now;
         for node in self.restarts.iter().filter(|(_, at)| **at <= now).map(|(node, _)| node) {
