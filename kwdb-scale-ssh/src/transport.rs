@@ -230,7 +230,6 @@ mod tests {
         assert_spawnable(async move { ssh.probe(&host, &Address::from("h:1"), wait).await });
     }
 
-    /// Returns the error of a command on a terminal of an unreachable host.
     async fn error_on_terminal(privilege: Privilege, answer: &str) -> PortError {
         // A harmless answer comes first, because each answer must be checked.
         let answers = ["yes", answer].map(|text| Answer::new("Password:", Secret::new(text)));

@@ -93,7 +93,6 @@ impl ResolvesClientCert for RenewableIdentity {
     }
 }
 
-/// Reads a client certificate and its private key. Fails if they do not belong together.
 fn read_identity(cert: &Pem, key: &Pem) -> Result<Arc<CertifiedKey>, PortError> {
     let chain = read_certificates(cert, "client certificate")?;
     let der = PrivateKeyDer::from_pem_slice(&key.read("client key")?).map_err(|e| {

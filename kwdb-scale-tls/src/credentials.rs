@@ -132,7 +132,7 @@ impl Secure {
     }
 }
 
-/// PEM data in a file or in memory. The text is a `Secret`, because it may be a key.
+/// The text is a `Secret`, because it may be a key.
 #[derive(Clone, Debug)]
 pub(crate) enum Pem {
     File(PathBuf),
@@ -151,7 +151,6 @@ impl Pem {
         }
     }
 
-    /// Describes the source of the data, for messages.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::File(path) => format!("'{}'", path.display()),

@@ -111,7 +111,6 @@ fn check_dates(fields: &TbsCertificate, time: UnixTime) -> Result<(), Certificat
     Ok(())
 }
 
-/// Fails if the certificate restricts its purposes, and a server's authentication is not among them.
 fn check_purpose(fields: &TbsCertificate) -> Result<(), CertificateError> {
     // The patterns make `get` look up the extension `ExtendedKeyUsage`. Without it, every purpose is allowed.
     match fields.get() {

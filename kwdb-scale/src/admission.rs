@@ -31,7 +31,6 @@ impl Admission {
         drop(self.passing.write().await);
     }
 
-    /// Waits until the handle is closed.
     pub(crate) async fn closed(&self) {
         // This fails only without a sender, and `self` has one.
         let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;

@@ -318,7 +318,6 @@ impl ClusterBuilder {
         self.assemble().await
     }
 
-    /// Does the work of [`build`](Self::build), in a boxed future.
     fn assemble(mut self) -> BoxFuture<'static, Result<Cluster, Error>> {
         Box::pin(async move {
             for name in &self.extras.refuse {

@@ -39,7 +39,6 @@ pub(crate) const OPTIONAL_READ_DEADLINE: Duration = Duration::from_secs(5);
 type WrapPorts = Arc<dyn Fn(Ports) -> Ports + Send + Sync>;
 type Check = Arc<dyn Fn(&Observation, &Request) -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
-/// The port wrappers, checks, hooks and store that the caller set on the builder.
 #[derive(Clone, Default)]
 pub(crate) struct Extras {
     pub(crate) wrap: Vec<WrapPorts>,
@@ -201,7 +200,6 @@ impl Cluster {
         })
     }
 
-    /// Observes the cluster, or returns `None` if that fails or is slow.
     pub(crate) async fn observe_briefly(&self) -> Option<Observation> {
         tokio::time::timeout(OPTIONAL_READ_DEADLINE, self.observe()).await.ok()?.ok()
     }
@@ -293,7 +291,6 @@ impl Cluster {
         }
     }
 
-    /// Fails if the SQL user is known to lack the admin role.
     fn must_be_admin(&self, observation: &Observation) -> Result<(), Error> {
         if observation.is_admin != Fact::Known(false) {
             return Ok(());
@@ -307,7 +304,6 @@ impl Cluster {
         Err(Error::unreadable(PortErrorKind::Denied, why))
     }
 
-    /// Returns the hooks that are configured.
     pub(crate) fn configured_hooks(&self) -> BTreeSet<Hook> {
         self.0.extras.hooks.as_ref().map(Runner::configured).unwrap_or_default()
     }

@@ -242,13 +242,11 @@ impl Error {
         Self::Port { what: what.into(), error }
     }
 
-    /// Creates an [`Error::Refused`] with one finding.
     pub(crate) fn refused(check: &str, message: &str, cure: &str, cures: Vec<Cure>) -> Self {
         let finding = Finding::new(check, Severity::Refuse, message).cure(cure);
         Self::Refused(Refusal::with_cures(vec![finding], cures))
     }
 
-    /// Creates an [`Error::Unreadable`].
     pub(crate) fn unreadable(kind: PortErrorKind, why: impl Into<String>) -> Self {
         Self::Unreadable(PortError::new(kind, why))
     }

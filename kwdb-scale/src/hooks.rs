@@ -72,7 +72,6 @@ pub trait Hooks: Send + Sync {
     }
 }
 
-/// Runs a cluster's hooks within their deadline.
 #[derive(Clone)]
 pub(crate) struct Runner {
     hooks: Arc<dyn Hooks>,
@@ -84,7 +83,6 @@ impl Runner {
         Self { deadline: hooks.deadline(), hooks }
     }
 
-    /// Shortens the deadline.
     pub(crate) fn with_deadline_at_most(self, deadline: Duration) -> Self {
         Self { deadline: self.deadline.min(deadline), ..self }
     }

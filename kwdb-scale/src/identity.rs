@@ -21,7 +21,6 @@ use crate::store::{Owner, Store};
 /// of another cluster do not hide the local ones.
 const RECENT_JOURNALS: usize = 3;
 
-/// The addresses of the seeds and hosts in a configuration.
 pub(crate) struct ConfiguredAddresses(Vec<Address>);
 
 impl ConfiguredAddresses {
@@ -142,7 +141,6 @@ impl Cluster {
         owner
     }
 
-    /// Fails unless the configuration leads to the cluster `wanted`.
     pub(crate) async fn must_be_cluster(&self, wanted: &ClusterId) -> Result<(), Error> {
         self.must_be_same_id(wanted, self.id().await?)
     }

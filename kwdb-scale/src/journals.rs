@@ -97,7 +97,6 @@ impl Cluster {
         Ok(self.read_history(&FinishedOperations::new()).await?.only(cluster))
     }
 
-    /// Reads all journals, except for those that `known` has already.
     pub(crate) fn read_history<'a>(
         &'a self,
         known: &'a FinishedOperations,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-/// The deadline for resolving one name.
 const DNS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Returns the IP addresses of a name, or none if it cannot be resolved.

@@ -470,7 +470,6 @@ struct Unknown {
 }
 
 impl Unknowns {
-    /// Returns the value of a fact of the cluster, or notes why it is unknown.
     fn value_or_note<T>(&mut self, what: &'static str, fact: Fact<T>) -> Option<T> {
         self.value_of(None, what, fact)
     }

@@ -22,8 +22,6 @@ pub(crate) fn split_paths<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> 
     paths
 }
 
-/// Returns the length of the first path in a line of paths that may contain spaces. The longest existing file
-/// wins.
 fn end_of_first_path(line: &str, is_file: &dyn Fn(&str) -> bool) -> usize {
     let gaps = line.match_indices(' ').map(|(at, _)| at).chain([line.len()]);
     let follows_space = |at: usize| line.get(..at).is_some_and(|before| before.ends_with(' '));

@@ -68,7 +68,6 @@ async fn a_host_is_inspected_over_ssh() {
     assert_no_temporary_file_is_left(&sshd);
 }
 
-/// Expects that the host has been inspected once.
 async fn assert_each_inspection_takes_one_session(sshd: &Sshd, hosts: &Kwbase<SshTransport>) {
     assert_sessions_on_one_connection(sshd, 1).await;
 

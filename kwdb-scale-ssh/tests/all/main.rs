@@ -19,6 +19,5 @@ mod ssh_config;
 #[path = "../sshd/mod.rs"]
 mod sshd;
 
-/// Adds no lines to the configuration of a test's sshd.
 const DEFAULT_CONFIG: &str = "";
 const NO_PASSPHRASE: &str = "";

@@ -8,7 +8,6 @@ use kwdb_scale_core::ports::{Command, HostTransport as _, PortError, PortErrorKi
 use kwdb_scale_ssh::{SshConfig, SshFault};
 use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, sh, transport, user};
 
-/// Resolves `name`, and runs `true` on that host.
 async fn log_in(config: &SshConfig, name: &str) -> Result<(), PortError> {
     let ssh = transport(config.host(name).await.unwrap());
     ssh.run(&n1(), &Command::new(["true"])).await?;

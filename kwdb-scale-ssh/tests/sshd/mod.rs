@@ -60,7 +60,6 @@ pub(crate) fn key(dir: &Path, name: &str, kind: &str, passphrase: &str) -> PathB
     path
 }
 
-/// Returns the content of the `.pub` file of a private key.
 pub(crate) fn public(key: &Path) -> String {
     std::fs::read_to_string(key.with_extension("pub")).unwrap()
 }
@@ -140,7 +139,6 @@ impl Sshd {
         self.dir.path().join(name)
     }
 
-    /// Writes a known_hosts file with the server's key, and returns its path.
     pub(crate) fn known_hosts(&self) -> PathBuf {
         let file = self.path("known_hosts");
         std::fs::write(&file, format!("[127.0.0.1]:{} {}", self.port, public(&self.path("host")))).unwrap();
@@ -156,7 +154,6 @@ impl Sshd {
         SshHost::new("127.0.0.1", user(), self.strict()).port(self.port)
     }
 
-    /// Returns the host's settings, with the key `id` as its login.
     pub(crate) fn host(&self) -> SshHost {
         self.bare_host().login(KeyFile::new(self.path("id")))
     }
@@ -169,7 +166,6 @@ impl Sshd {
         self.log.lock().unwrap().clone()
     }
 
-    /// Returns the number of successful logins.
     pub(crate) fn logins(&self) -> usize {
         self.log().matches("Accepted ").count()
     }
@@ -221,7 +217,6 @@ impl Drop for Sshd {
     }
 }
 
-/// An OpenSSH agent for one test.
 pub(crate) struct SshAgent {
     child: Child,
     pub(crate) socket: PathBuf,
@@ -273,7 +268,6 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
     }
 }
 
-/// Runs a shell script, asserts that it succeeds, and returns its output.
 pub(crate) async fn sh(transport: &SshTransport, text: &str) -> String {
     let command = kwdb_scale_core::ports::Command::new(["sh", "-c", text]);
     let output = transport.run(&n1(), &command).await.unwrap_or_else(|e| panic!("{text}: {}", e.chain()));

@@ -103,7 +103,6 @@ impl Access {
         Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved, supplied })))
     }
 
-    /// Returns the ports for observing the cluster. They have no journal.
     pub(crate) fn observing_ports(&self) -> Ports {
         match self {
             Self::Real(real) => real.command_line_ports(no_journal()),
@@ -165,7 +164,6 @@ impl Access {
         }
     }
 
-    /// Returns the real cluster, or `None` for a simulation.
     pub(crate) fn real(&self) -> Option<&Real> {
         match self {
             Self::Real(real) => Some(real),
@@ -178,7 +176,6 @@ impl Access {
         self.real().map_or("simulation", |real| &real.resolved.label)
     }
 
-    /// Returns the deadline for one observation.
     pub(crate) fn observe_deadline(&self) -> Duration {
         match self {
             Self::Real(real) => real.resolved.sql.observe_deadline,
@@ -198,7 +195,6 @@ impl Access {
         Error::unreadable(kind, why)
     }
 
-    /// Returns the name of the SQL user.
     pub(crate) fn user(&self) -> &str {
         match self {
             Self::Real(real) => &real.resolved.sql.user,
@@ -207,7 +203,6 @@ impl Access {
         }
     }
 
-    /// Returns the name of the configuration, for messages.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Real(real) => real.resolved.name(),
@@ -230,17 +225,14 @@ impl Access {
 }
 
 impl Real {
-    /// Returns `true` if the caller has given credentials for a cluster that is configured as insecure.
     pub(crate) fn ignores_credentials(&self) -> bool {
         self.supplied.credentials.is_some() && !self.resolved.secure
     }
 
-    /// Returns the command line that each node was started with.
     pub(crate) async fn start_commands(&self, gateway: &Address) -> Result<Vec<StartCommand>, Error> {
         self.sql.start_commands(gateway).await.map_err(|e| Error::unreadable(e.kind(), e.chain()))
     }
 
-    /// Returns the client certificates for SQL and for the admin RPC.
     pub(crate) fn client_certificates(&self) -> impl Iterator<Item = Certificate> {
         [self.credentials.clone(), self.rpc_credentials()]
             .into_iter()
@@ -263,7 +255,6 @@ impl Real {
         }
     }
 
-    /// Returns the ports for changing the cluster, over the interface that `control` selects.
     #[cfg(feature = "rpc")]
     async fn acting_ports(&self, gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
         use kwdb_scale_rpc::{AdminRpc, Prefer};
@@ -393,7 +384,6 @@ fn build_sql_source(
     builder.build().map_err(|e| e.chain())
 }
 
-/// Creates the CA that issues certificates for joining hosts, if there is one.
 fn build_authority(
     resolved: &Resolved,
     supplied: &Supplied,
@@ -419,8 +409,6 @@ fn build_authority(
     Ok(Some(authority))
 }
 
-/// Creates the adapter that acts on hosts: with `deploy.sh` where that is configured, and otherwise with
-/// `kwbase`.
 fn build_commands(
     resolved: &Resolved,
     transport: Arc<dyn HostTransport>,
@@ -462,7 +450,6 @@ fn must_be_permitted(dir: &Path, sql: &Sql) -> Result<(), String> {
     ))
 }
 
-/// Returns the credentials of the SQL user, with the certificates in `dir`.
 fn sql_credentials(dir: &Path, sql: &Sql) -> Secure {
     let mut secure = if sql.client_certificate {
         Secure::certs_dir(dir, &sql.user)
@@ -488,7 +475,6 @@ mod simulated {
     use kwdb_scale_core::ports::Journal;
     use kwdb_scale_sim::memory::{SimCertificates, World};
 
-    /// A cluster in memory.
     pub(crate) struct Simulated {
         pub(super) world: World,
         pub(super) policy: Policy,
@@ -522,7 +508,6 @@ mod tests {
 
     use crate::{Cluster, ClusterSpec, HostSpec, Secure};
 
-    /// A run that uses `kwbase` instead of the admin RPC warns, unless the configuration asks for just that.
     #[tokio::test]
     async fn fallback_is_a_warning_only_if_the_rpc_could_have_been_used() {
         let base = tempfile::tempdir().unwrap();

@@ -81,7 +81,7 @@ impl Hosts {
     }
 }
 
-/// Returns `true` for a host with SSH or sudo. The SSH crate also implements sudo on this machine.
+/// The SSH crate also implements sudo on this machine.
 fn needs_ssh_crate(reach: &Reach) -> bool {
     matches!(reach, Reach::Ssh { .. }) || reach.sudo().is_some()
 }
@@ -152,7 +152,6 @@ mod ssh {
     use super::{Supplied, needs_ssh_crate};
     use crate::spec::{Reach, Resolved, SshSpec};
 
-    /// Number of hosts that are looked up in the `ssh_config` concurrently.
     const CONCURRENT_LOOKUPS: usize = 8;
 
     /// The hosts that are reached over SSH, and local ones with sudo.

@@ -197,7 +197,6 @@ impl Appraisal {
     }
 }
 
-/// Returns the name for the journal: the prefix `role`, followed by this process's user and machine.
 fn initiator(role: &str) -> String {
     format!("{role}{}", operator())
 }

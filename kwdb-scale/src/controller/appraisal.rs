@@ -116,7 +116,6 @@ impl Controller {
         Ok(Appraisal { conclusion, observation, history, revision, desired, unknown })
     }
 
-    /// Returns the view of the cluster from which the service computes the desired members.
     pub(super) fn overview(&self, observation: &Observation, history: &History) -> Overview {
         let cluster = &self.cluster;
         let Status { mut nodes, mut new_hosts, removed_running, .. } =

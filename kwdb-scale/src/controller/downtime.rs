@@ -8,7 +8,6 @@ use kwdb_scale_core::topology::NodeId;
 
 use super::limits::later;
 
-/// The recent downtime of one node.
 #[derive(Debug, Default)]
 pub(super) struct Downtime {
     /// Oldest first.
@@ -92,7 +91,6 @@ impl LoneOutages {
         self.0.retain(|reading| reading.node != node);
     }
 
-    /// Returns for how long each node has been the only one that was down.
     pub(super) fn by_node(&self) -> BTreeMap<NodeId, Duration> {
         let mut times = BTreeMap::new();
         for reading in &self.0 {

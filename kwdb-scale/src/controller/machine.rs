@@ -61,8 +61,6 @@ struct MachineSigns {
 }
 
 impl MachineSigns {
-    /// Collects what identifies the machine of a node: the host name that it advertises, the IP addresses of
-    /// that name, and how the configuration reaches it.
     async fn of(cluster: &Cluster, hosts: &HostMap<'_>, node: &Node) -> Self {
         let name = node.address.known().map(|address| address.host().trim_matches(['[', ']']).to_owned());
         let addresses = match &name {

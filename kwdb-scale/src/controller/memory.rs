@@ -48,7 +48,6 @@ pub(super) struct Memory {
     pub(super) stopped_by_count: Option<String>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
     pub(super) members_alert: Option<Alert>,
-    /// The alerts that were reported, and have not cleared.
     pub(super) raised: Vec<Alert>,
 }
 
@@ -74,7 +73,6 @@ pub(super) fn deaths(observation: &Observation) -> Vec<Death> {
     observation.nodes.values().filter(|node| node.class != NodeClass::Removed).filter_map(death_of).collect()
 }
 
-/// Returns the newer live member that has the address of `node`.
 fn successor_of(node: &Node, observation: &Observation) -> Option<NodeId> {
     let at_address = observation.at_address(node.address.known()?);
     at_address
@@ -155,7 +153,6 @@ impl Memory {
         self.unlisted_since.clear();
     }
 
-    /// Returns the host of a node if it is in maintenance.
     pub(super) fn host_in_maintenance(&self, node: &Node, inventory: &Inventory) -> Option<&HostName> {
         self.maintenance.get(inventory.host_at(node.address.known()?)?)
     }
@@ -180,7 +177,6 @@ impl Memory {
         self.last_fenced_death == Some(death)
     }
 
-    /// Records since when each of `nodes` has been due to go, and forgets all others.
     pub(super) fn note_unlisted(&mut self, nodes: &BTreeSet<NodeId>) {
         self.unlisted_since.retain(|node, _| nodes.contains(node));
         for node in nodes {

@@ -32,7 +32,7 @@ struct Scan {
 }
 
 impl Reader {
-    /// Reads all operations. The journal of a finished one is read only once.
+    /// The journal of a finished operation is read only once.
     pub(super) async fn read_history(&mut self, cluster: &Cluster) -> Result<(History, Revision), Error> {
         cluster.check_store().await?;
         let history = cluster.with_running(cluster.read_history(&self.finished).await?).await;
@@ -52,8 +52,8 @@ impl Reader {
         self.last_scan = None;
     }
 
-    /// Reads the nodes. Only a scan of all ranges tells a removed node from a dead one that is leaving. A
-    /// recent scan is reused as long as no node has joined, been marked, gone down or come back.
+    /// Only a scan of all ranges tells a removed node from a dead one that is leaving. A recent scan is
+    /// reused as long as no node has joined, been marked, gone down or come back.
     pub(super) async fn read_nodes(
         &mut self,
         cluster: &Cluster,

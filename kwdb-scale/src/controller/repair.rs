@@ -19,7 +19,6 @@ use crate::error::{Error, ErrorReason};
 use crate::plan::Plan;
 use crate::review::SharedRows;
 
-/// A lost node whose machine is to be fenced.
 pub(super) struct Loss<'a> {
     pub(super) node: NodeId,
     pub(super) host: &'a HostName,
@@ -36,7 +35,6 @@ pub(super) struct Repair {
 }
 
 impl Loss<'_> {
-    /// Plans with the first spare that passes the checks and allows a fence.
     pub(super) async fn plan(
         &self,
         cluster: &Cluster,

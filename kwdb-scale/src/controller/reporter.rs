@@ -53,8 +53,6 @@ impl Reporter {
         }
     }
 
-    /// Brings the standing alerts in `raised` up to date: clears those whose cause is not in `current`, and
-    /// raises the `current` ones.
     pub(super) fn update_alerts(&self, raised: &mut Vec<Alert>, current: Vec<Alert>) {
         let has_cleared = |alert: &mut Alert| !current.iter().any(|other| other.has_same_cause(alert));
         let cleared = Vec::from_iter(raised.extract_if(.., has_cleared));

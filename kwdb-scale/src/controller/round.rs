@@ -25,7 +25,6 @@ impl Controller {
         self.clock.now()
     }
 
-    /// Decides and acts. If the decision turns out to be outdated, decides again, up to a limit.
     pub(super) fn run_round(&mut self) -> BoxFuture<'_, Result<Decision, Error>> {
         Box::pin(async move {
             let mut decisions = 0;

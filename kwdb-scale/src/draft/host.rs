@@ -25,7 +25,6 @@ const RELATIVE_PATH_NOTE: &str =
     "relative to the directory in which the node was started; write the absolute path";
 const CONTAINER_PATH_NOTE: &str = "inside its container";
 
-/// The drafted configuration of a host, with notes on what could not be determined.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct HostDraft {
     pub(super) host: HostSpec,
@@ -37,10 +36,8 @@ pub(super) struct HostDraft {
     surroundings: Surroundings,
 }
 
-/// The mechanism that keeps a node's process running.
 #[derive(Clone, Debug, PartialEq)]
 enum ProcessKeeper {
-    /// A unit of systemd.
     Unit(String),
     Container,
     /// `kwbase start --background`, or a shell.
@@ -63,7 +60,6 @@ fn find_keeper(facts: &HostFacts, process: &NodeProcess) -> Option<ProcessKeeper
     })
 }
 
-/// Returns `true` if the login is not root, and may use sudo without a password.
 fn needs_sudo(facts: &HostFacts) -> bool {
     facts.machine.as_deref().is_some_and(|machine| {
         machine.sudo == Fact::Known(true) && machine.user.known().is_some_and(|user| user != "root")
@@ -142,7 +138,6 @@ impl HostDraft {
         Some(draft)
     }
 
-    /// Creates a draft with only a name, an address and a transport.
     fn new(name: HostName, address: &Address, is_here: bool) -> Self {
         // `ssh` defaults to the host's name.
         let needs_destination = !is_here && address.host() != name.as_str();
@@ -162,7 +157,6 @@ impl HostDraft {
         }
     }
 
-    /// Adds notes if the node is down or leaving, or if its host could not be inspected.
     fn note_problems(&mut self, node: &Node, facts: Option<&Fact<HostFacts>>) {
         match node.class {
             NodeClass::Dead => self.notes.push(format!("{} is down", node.id)),
@@ -223,7 +217,6 @@ impl HostDraft {
         }
     }
 
-    /// Returns the `[certificates]` table, if this host has the CA's key.
     pub(super) fn certificate_authority(&self) -> Option<CertificatesSpec> {
         let ca_key = self.ca_key.as_ref()?;
         Some(CertificatesSpec {
@@ -277,7 +270,6 @@ impl HostDraft {
         self.notes.push("exec_prefix = [\"docker\", \"exec\", \"-i\", \"NAME\"]".to_owned());
     }
 
-    /// Writes the `kwbase` program into the drafted host. For a node in a container, it is only suggested.
     fn apply_program(&mut self, program: &str) {
         if program.contains('/') {
             self.set_path(program, |host, path| host.program = Some(path));
@@ -305,7 +297,6 @@ impl HostDraft {
         }
     }
 
-    /// Turns each flag of the start command into its key of the host, or else into an extra flag.
     fn apply_flags(&mut self, command: &StartCommand) {
         let mut stores = Vec::new();
         let mut ts_stores = Vec::new();
@@ -365,7 +356,6 @@ impl HostDraft {
         self.set_or_suggest(why, |host| change(host, path));
     }
 
-    /// Returns the reason why paths of the start command cannot be copied into the configuration, if any.
     fn why_paths_are_unusable<'a>(
         &self,
         paths: impl IntoIterator<Item = &'a String>,

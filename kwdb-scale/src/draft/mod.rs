@@ -24,7 +24,6 @@ use crate::spec::{ClusterSpec, HostSpec, Transport};
 use host::HostDraft;
 use kwdb_scale_core::kwbase::TrySudo;
 
-/// Time limit for inspecting one host.
 const INSPECTION_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A configuration generated from what the nodes of a running cluster report.
@@ -107,7 +106,6 @@ async fn does_any_member_answer(facts: &dyn FactSource, observation: &Observatio
     answers.iter().any(Result::is_ok)
 }
 
-/// Returns the addresses of the nodes that run on this machine.
 async fn addresses_of_this_machine(observation: &Observation) -> BTreeSet<Address> {
     let mut addresses = BTreeSet::new();
     for address in observation.nodes.values().filter_map(|node| node.address.known()) {
@@ -133,8 +131,6 @@ fn keep_inspected_hosts(hosts: &mut Vec<HostSpec>, first_draft: Vec<HostSpec>, o
     });
 }
 
-/// Replaces what the observation knows of each host's certificate directory with the result of a newer
-/// inspection.
 fn update_certificate_facts(observation: &mut Observation, newer: &BTreeMap<HostName, Fact<HostFacts>>) {
     for (name, newer_facts) in newer {
         let Some(newer_machine) = newer_facts.known().and_then(|facts| facts.machine.as_deref()) else {
@@ -148,7 +144,6 @@ fn update_certificate_facts(observation: &mut Observation, newer: &BTreeMap<Host
     }
 }
 
-/// Inspects every host of a builder's configuration.
 async fn inspect_hosts(builder: ClusterBuilder) -> BTreeMap<HostName, Fact<HostFacts>> {
     let names: Vec<HostName> = builder.spec().host.iter().filter_map(|host| host.name.clone()).collect();
     let lifecycle = match builder.build().await {
@@ -301,7 +296,6 @@ fn keeps_address(observation: &Observation, node: &Node) -> bool {
     observation.at_address(address).into_iter().all(|other| rank(other) <= rank(node))
 }
 
-/// Returns the comments at the top of the file.
 fn head_comments(observation: &Observation, left_out: &[NodeId]) -> Vec<String> {
     let mut head = Vec::new();
     if let Some(id) = observation.cluster_id.known()

@@ -11,7 +11,6 @@ use serde_json::json;
 use super::*;
 use crate::spec::Resolved;
 
-/// Returns an observation of live nodes at these addresses.
 pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
     let gateway = Address::new(nodes[0].1);
     let now = "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap();
@@ -58,12 +57,10 @@ pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
     Observation::build(&gateway, &replies, BTreeMap::new())
 }
 
-/// Returns the start command of node `id`, with the environment of a start in the background.
 fn command(id: u32, line: &str) -> StartCommand {
     StartCommand::new(NodeId(id), line.split(' '), ["KWBASE_BACKGROUND_RESTART=1"])
 }
 
-/// Where the nodes run, as seen from the machine that drafts the configuration.
 #[derive(Clone, Copy, PartialEq)]
 enum Hosts {
     Local,
@@ -273,7 +270,6 @@ fn draft_with_owner(owner: serde_json::Value) -> String {
     Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| is_local).to_string()
 }
 
-/// The owner of a node comes from the inspection of its host.
 #[test]
 fn node_that_runs_in_a_unit_gets_systemd_as_its_owner() {
     let unit = draft_with_owner(json!({"unit": "kw.service"}));

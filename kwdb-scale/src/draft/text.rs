@@ -48,7 +48,6 @@ pub(super) fn setting_lines(table: &Table) -> Vec<String> {
     entries.into_iter().map(|(key, value)| format!("{key} = {value}")).collect()
 }
 
-/// Returns the settings of `now` that `before` does not have.
 pub(super) fn changed_settings(before: &HostSpec, now: &HostSpec) -> Vec<String> {
     let before = to_table(before);
     let mut now = to_table(now);
@@ -56,7 +55,6 @@ pub(super) fn changed_settings(before: &HostSpec, now: &HostSpec) -> Vec<String>
     setting_lines(&now)
 }
 
-/// Appends a TOML table to `text`: its header such as `[[host]]`, its keys, and then `notes` as comments.
 pub(super) fn push_section(text: &mut String, head: &str, table: &Table, notes: &[String]) {
     let _ = writeln!(text, "\n{head}");
     for line in setting_lines(table) {

@@ -6,11 +6,9 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::plan::Plan;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// Maximum length of an initiator's name in a journal. Longer names are truncated.
 const LONGEST_NAME: usize = 64;
 /// Keeps a journal id within the length of a file name.
 const LONGEST_ENCODED_NAME: usize = 180;
-/// The characters of a name that are percent-encoded in an id.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-').remove(b'@');
 
 /// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for
@@ -30,7 +28,6 @@ fn time_just_after(id: &str) -> Option<Timestamp> {
     time.checked_add(SignedDuration::from_millis(1)).ok()
 }
 
-/// Truncates an initiator's name to the length that a journal keeps.
 pub(crate) fn truncate_name(by: &str) -> String {
     by.chars().take(LONGEST_NAME).collect()
 }

@@ -62,7 +62,6 @@ pub struct Overlap {
 pub struct History(Vec<Entry>);
 
 impl History {
-    /// Returns `true` if a newer operation of the same cluster has ended.
     fn has_end_after(&self, past: &Past) -> bool {
         self.operations().any(|other| {
             other.id > past.id
@@ -71,7 +70,6 @@ impl History {
         })
     }
 
-    /// Returns `true` if an unfinished operation adds nodes, and a newer one has ended.
     pub(crate) fn has_abandoned_join(&self) -> bool {
         self.unfinished()
             .iter()
@@ -144,7 +142,6 @@ impl History {
         list
     }
 
-    /// Returns `true` if a newer operation has completed the same plan.
     fn was_carried_out_later(&self, past: &Past) -> bool {
         self.newer_than(&past.id).any(|entry| match entry {
             Entry::Operation(newer) => {
@@ -171,7 +168,6 @@ impl History {
         list
     }
 
-    /// Returns the journals that are newer than `id`, newest first.
     fn newer_than<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Entry> + use<'a> {
         let position =
             self.0.iter().position(|entry| matches!(entry, Entry::Operation(past) if past.id == id));

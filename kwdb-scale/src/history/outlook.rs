@@ -42,7 +42,6 @@ pub enum Obstacle {
     Damaged(Damaged),
 }
 
-/// The ways in which an unfinished operation can go on.
 struct Choices {
     can_resume: bool,
     can_undo: bool,
@@ -161,7 +160,6 @@ fn may_be_marked(ledger: &Ledger, observation: Option<&Observation>, node: NodeI
     }
 }
 
-/// Lists the cures for an unfinished operation. What a person must do before a resume comes first.
 fn list_cures(
     choices: Choices,
     id: &str,

@@ -73,7 +73,6 @@ pub struct Past {
     pub(super) is_running: bool,
     /// The number of its records that pause, stop or undo it.
     halts: usize,
-    /// The number of all its records.
     pub(super) records: usize,
     hold_token: Option<String>,
     /// The time at which a controller has begun to undo it.
@@ -400,7 +399,6 @@ fn as_resumption(entry: &JournalRecord) -> Option<Resumption> {
     Some(Resumption { at: entry.at, by })
 }
 
-/// The JSON form of a [`Past`].
 #[derive(Serialize)]
 struct Summary<'a> {
     id: &'a str,

@@ -13,7 +13,6 @@ use crate::progress::Snapshot;
 pub(crate) type FinishedOperations = BTreeMap<String, Arc<Past>>;
 
 impl History {
-    /// Reads the journals `ids`, except for those that `known` has already.
     pub(crate) async fn read(
         journals: &dyn Journals,
         ids: Vec<String>,

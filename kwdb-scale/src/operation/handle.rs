@@ -28,7 +28,6 @@ use crate::progress::{Event, Events, SharedRun, Snapshot};
 #[derive(Clone)]
 pub struct Operation(Arc<Handle>);
 
-/// State that the clones of an [`Operation`] share.
 struct Handle {
     shared: Arc<SharedRun>,
     cluster: Cluster,
@@ -36,7 +35,6 @@ struct Handle {
 }
 
 impl Cluster {
-    /// Returns the operation that this handle or one of its clones runs.
     pub(crate) fn running_here(&self) -> Option<Operation> {
         self.0.last.running().map(|shared| Operation::new(shared, self))
     }

@@ -79,7 +79,6 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// Returns a warning if the files remain.
     pub(super) fn warning(&self) -> Option<Warning> {
         // There is a reason only if the files could not be removed.
         let why = self.why.as_ref()?;

@@ -31,7 +31,6 @@ impl HeldLock {
         }
     }
 
-    /// Runs `work`, and releases the lock if it fails.
     pub(super) async fn unlock_on_error<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
@@ -154,7 +153,6 @@ impl Cluster {
     }
 }
 
-/// Returns the warning for a repair that cannot take the store's lock.
 fn lock_warning(error: &PortError) -> Warning {
     let text = if error.kind() == PortErrorKind::Denied {
         "another process has the store's lock, and may change the cluster; this repair continues"

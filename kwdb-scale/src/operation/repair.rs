@@ -21,7 +21,6 @@ const UNDO_DEADLINE: Duration = Duration::from_secs(180);
 const HOOK_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Returns the unfinished operations that block a repair and are not running, newest first.
     pub(crate) async fn operations_blocking_repair(&self, observation: &Observation) -> Vec<Past> {
         let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
         let history = self.recent_history().await.unwrap_or_default().only(cluster);

@@ -16,7 +16,6 @@ use super::task::Task;
 use crate::cluster::Cluster;
 use crate::progress::{self, Backlog, Event, LiveProgress, SharedRun, Snapshot};
 
-/// An operation that is about to run as a task.
 pub(crate) struct Run {
     /// The id of its journal.
     pub(crate) id: String,
@@ -101,7 +100,6 @@ impl Operation {
         Self::new(shared, cluster)
     }
 
-    /// Returns an operation that is already done, for an empty plan.
     pub(crate) fn already_done(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
         let end = End::Done(Vec::new());
         let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
@@ -130,7 +128,6 @@ impl Operation {
     }
 }
 
-/// Adds a channel for an event log, and returns its receiving end.
 fn add_recorder(recorders: &mut Vec<mpsc::UnboundedSender<Event>>) -> mpsc::UnboundedReceiver<Event> {
     let (sender, events) = mpsc::unbounded_channel();
     recorders.push(sender);

@@ -214,7 +214,6 @@ impl Cluster {
         Ok(history)
     }
 
-    /// Describes the difference if a plan was made with other hooks than are configured now.
     fn describe_changed_hooks(&self, request: &Request) -> Option<String> {
         let planned = request.operation.extra_options().hooks;
         let configured = self.configured_hooks();

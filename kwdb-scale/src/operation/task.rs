@@ -35,7 +35,6 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Publishes `notes`, runs the operation, and sends its end to `ended`.
     pub(super) async fn drive(mut self, notes: Vec<Progress>, ended: watch::Sender<Option<End>>) {
         for note in notes {
             self.publish(note);

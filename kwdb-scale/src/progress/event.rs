@@ -112,7 +112,6 @@ impl Snapshot {
         self.ended.map(|ended| ended.duration_since(self.since))
     }
 
-    /// Updates the snapshot with an event that has happened at `at`.
     pub(crate) fn apply(&mut self, at: Timestamp, progress: &Progress) {
         if self.is_advanced_by(progress) {
             self.last_progress = Some(at);
@@ -369,7 +368,6 @@ mod tests {
         Progress::Waiting { waiting_for: what.to_owned(), until: Timestamp::UNIX_EPOCH }
     }
 
-    /// Returns a scale-in that waits for `left` of `of` replicas to move, with an estimate of two minutes.
     fn scale_in_with_replicas_left(left: u64, of: u64) -> Snapshot {
         let mut snapshot = scale_in_at_step_2();
         let at = Timestamp::UNIX_EPOCH;

@@ -95,7 +95,6 @@ impl EventFilter {
 mod tests {
     use super::*;
 
-    /// Passes a count of the replicas that are left to `filter`, and returns `true` if it gets a line.
     fn shows_count(filter: &mut EventFilter, left: u64, at: Timestamp) -> bool {
         let progress = Progress::Replicas { left, of: 9, per_minute: 0.0, eta: None };
         filter.admits(&Event::Progress { at, progress })

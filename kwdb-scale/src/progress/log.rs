@@ -22,7 +22,6 @@ const FILE_NAME: &str = "operation.events";
 /// The size in bytes at which the log is truncated and restarted with a snapshot.
 const LONGEST_LOG: u64 = 1 << 20;
 
-/// Writes an operation's events to the log until the channel closes.
 pub(crate) async fn record(
     directory: PathBuf,
     beginning: Snapshot,
@@ -70,7 +69,6 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Empties the log, and writes the current snapshot as its first line.
     fn restart(&mut self) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.seek(SeekFrom::Start(0))?;
@@ -125,7 +123,6 @@ impl Reader {
         Ok(reader.has_writer()?.then_some(reader))
     }
 
-    /// Opens the log of the most recent operation, even if that has ended.
     fn open_latest(directory: &Path) -> io::Result<Option<Self>> {
         match File::open(directory.join(FILE_NAME)) {
             Ok(file) => Ok(Some(Self { file, offset: 0, partial_line: Vec::new() })),
@@ -215,7 +212,6 @@ mod tests {
         event(Progress::StepStarted { step, of: 4, what: what.to_owned() })
     }
 
-    /// Returns what another process sees of a running operation.
     fn progress_line(directory: &Path) -> Option<String> {
         Reader::open(directory).unwrap()?.snapshot().unwrap().map(|snapshot| snapshot.to_string())
     }
@@ -258,7 +254,6 @@ mod tests {
         assert_eq!(lines, [before_the_first_step, "[2/4] do 2"]);
     }
 
-    /// Starts following the running operation, as another process would.
     fn follow_log(directory: &Path) -> Events {
         Reader::open(directory).unwrap().unwrap().follow().unwrap().unwrap()
     }

@@ -12,6 +12,5 @@ pub use filter::EventFilter;
 pub(crate) use log::{Reader, record};
 pub(crate) use running::{Backlog, LastStarted, LiveProgress, SharedRun, trace_warning};
 
-/// The reason why the progress of a running operation is unknown.
 pub(crate) const NOT_SHARED: &str =
     "it runs on another machine; to see its progress here, share a store (ClusterBuilder::store)";

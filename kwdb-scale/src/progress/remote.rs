@@ -17,7 +17,6 @@ use super::replay::{self, Source};
 const BETWEEN_SNAPSHOTS: usize = 250;
 /// Maximum number of lines that wait for a store that is down.
 const MOST_PENDING_LINES: usize = 4 * BETWEEN_SNAPSHOTS;
-/// Pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Number of pauses for which a follower waits for the first event of a holder.
 const FIRST_EVENT_POLLS: usize = 3;
@@ -80,7 +79,6 @@ fn to_line(event: &Event) -> String {
     event.to_json().to_string()
 }
 
-/// Reads the event log of a store.
 pub(crate) struct Reader {
     store: Arc<dyn SharedStore>,
     /// The number of the last line that was read.
@@ -112,7 +110,6 @@ impl Reader {
         Ok((events, is_running))
     }
 
-    /// Returns the events of a running operation, or none.
     async fn read_if_running(&mut self) -> Result<Vec<Event>, PortError> {
         if self.store.is_running().await? { self.read().await } else { Ok(Vec::new()) }
     }

@@ -8,13 +8,11 @@ use tokio::sync::mpsc;
 
 use super::event::{Event, Events, Snapshot};
 
-/// The interval at which a follower polls for new events.
 const POLL: Duration = Duration::from_millis(200);
 
 /// Identifies one run of an operation: the id of its journal, and the time of its start or resumption.
 type RunId = (String, Timestamp);
 
-/// An event log that is being followed.
 pub(super) trait Source: Send + 'static {
     /// Returns the new events, and `true` if more may come. That must be checked before the events are read,
     /// so that the last ones are not missed.
@@ -37,7 +35,6 @@ pub(super) fn latest_snapshot(events: Vec<Event>) -> Option<(Snapshot, Timestamp
     seen
 }
 
-/// Returns the progress after `events`, or `None` if the operation has ended.
 pub(super) fn running_snapshot(events: Vec<Event>) -> Option<Snapshot> {
     latest_snapshot(events).map(|(snapshot, _)| snapshot).filter(|snapshot| snapshot.end.is_none())
 }

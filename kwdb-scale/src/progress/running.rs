@@ -59,7 +59,6 @@ impl LastStarted {
 }
 
 impl LiveProgress {
-    /// Sends an event to the event logs, and forgets those that have closed.
     pub(crate) fn record(&mut self, event: &Event) {
         self.recorders.retain(|recorder| recorder.send(event.clone()).is_ok());
     }

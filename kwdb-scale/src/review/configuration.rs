@@ -117,7 +117,6 @@ fn start_command(host: &KwbaseHost, observation: &Observation) -> String {
     }
 }
 
-/// Looks up the DNS names in the addresses of the hosts, nodes and seeds.
 async fn resolve_all_names(
     inventory: &Inventory,
     observation: &Observation,
@@ -150,7 +149,6 @@ mod tests {
         WithDefaultLocality,
     }
 
-    /// Returns the findings for a new host n4 with the TOML `keys`.
     async fn findings_for_new_host(keys: &str, members: Members) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");

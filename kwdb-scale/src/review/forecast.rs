@@ -15,7 +15,6 @@ use crate::cluster::Cluster;
 
 /// Number of recent journals that are searched for earlier removals.
 const RECENT_JOURNALS: usize = 20;
-/// Deadline for all queries that measure the data.
 const MEASURING_DEADLINE: SignedDuration = SignedDuration::from_secs(15);
 /// If the servers' clock differs from ours by more than this, its speed is measured.
 const LARGEST_CLOCK_OFFSET: SignedDuration = SignedDuration::from_secs(10);

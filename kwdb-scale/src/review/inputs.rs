@@ -66,7 +66,6 @@ impl Caller for CheckInputs {
     }
 }
 
-/// Returns `true` if a store of the host has the files of a node.
 fn has_old_data(observation: &Observation, host: &HostName) -> bool {
     let Some(Fact::Known(facts)) = observation.hosts.get(host) else {
         return false;
@@ -145,7 +144,6 @@ impl Cluster {
         history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned())
     }
 
-    /// Runs the caller's checks.
     pub(crate) async fn run_custom_checks(
         &self,
         observation: &Observation,
@@ -166,7 +164,6 @@ impl Cluster {
         findings
     }
 
-    /// Turns the warnings of the checks that the caller has named into refusals.
     pub(crate) fn escalate_warnings(&self, findings: &mut [Finding]) {
         for finding in findings {
             if finding.severity == Severity::Warn && self.0.extras.refuse.contains(&finding.check) {

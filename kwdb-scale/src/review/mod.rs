@@ -166,7 +166,6 @@ impl Cluster {
         })
     }
 
-    /// Builds the planner's request from a change and the configured hosts and hooks.
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
         let Change { goal, options } = change;
         let mut extra = goal.extra_options();
@@ -238,7 +237,6 @@ impl Cluster {
         })
     }
 
-    /// Turns the result of the checks into a plan or a refusal.
     pub(crate) async fn plan_or_refuse(
         &self,
         observation: &Observation,

@@ -29,7 +29,6 @@ const RANGES_PER_BATCH: usize = 1000;
 const REREAD_PAUSES_MS: [u64; 4] = [20, 180, 800, 1000];
 /// The time within which a range that was woken elects a leader.
 const LONGEST_ELECTION: Duration = Duration::from_secs(10);
-/// The deadline of one call.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Cluster {
@@ -115,7 +114,6 @@ impl Cluster {
     }
 }
 
-/// The reason why the progress of replicas was not read.
 enum ReadFailure {
     /// The ports cannot read it, or are not allowed to. The rest of the answer stands.
     NoSource(String),
@@ -138,7 +136,6 @@ struct LiveStores<'a> {
 }
 
 impl<'a> LiveStores<'a> {
-    /// Maps each store to its node, except for nodes whose liveness record has expired.
     fn new(observation: &'a Observation, stopping: &[NodeId]) -> Self {
         let mut nodes = BTreeMap::new();
         for node in observation.nodes.values() {
@@ -336,8 +333,6 @@ impl Lag {
         }
     }
 
-    /// Returns the reasons against stopping nodes now: one for each lagging node, one for ranges without a
-    /// leader, and one for ranges that have moved.
     fn objections(&self) -> Vec<Finding> {
         let mut objections = Vec::new();
         for (node, count) in &self.by_node {

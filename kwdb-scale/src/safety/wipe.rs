@@ -181,7 +181,6 @@ impl Cluster {
     }
 }
 
-/// Objects that the process of a node is unknown, with the error as evidence.
 fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortError) -> CoreAnswer {
     let mut answer = answer.with_process(node, host, ProcessState::Unknown);
     if let Some(objection) = answer.objections.last_mut() {

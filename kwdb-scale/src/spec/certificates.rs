@@ -135,7 +135,6 @@ impl Certificates {
         })
     }
 
-    /// Creates the issuer, which works on `ca_host` through `transport`, or else on this machine.
     pub(crate) fn issuer(
         &self,
         hosts: &[KwbaseHost],

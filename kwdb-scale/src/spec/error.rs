@@ -4,7 +4,6 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The part of the configuration that an error refers to.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Place {
     Cluster,
@@ -20,7 +19,6 @@ pub(crate) enum Place {
     Host(usize),
 }
 
-/// A validation error and its place in the configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ValidationError {
     pub(crate) place: Place,
@@ -28,7 +26,6 @@ pub(crate) struct ValidationError {
 }
 
 impl ValidationError {
-    /// Returns a function for `map_err` that adds `place` to a message.
     pub(crate) fn at(place: Place) -> impl FnOnce(String) -> Self {
         |what| Self { place, what }
     }
@@ -40,7 +37,6 @@ pub struct SpecError {
     file: Option<PathBuf>,
     line: Option<usize>,
     what: String,
-    /// The I/O error, if the file could not be read.
     cause: Option<io::Error>,
 }
 

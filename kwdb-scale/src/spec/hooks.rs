@@ -80,7 +80,6 @@ impl HooksSpec {
     }
 }
 
-/// Validates one command, and resolves a program with a relative directory against `base`.
 fn resolve_command(hook: Hook, mut words: Vec<String>, base: &Path) -> Result<Vec<String>, String> {
     if words.iter().any(|word| word.contains('\0')) {
         return Err(format!(
@@ -99,12 +98,10 @@ fn resolve_command(hook: Hook, mut words: Vec<String>, base: &Path) -> Result<Ve
     Ok(words)
 }
 
-/// The validated commands.
 #[derive(Clone)]
 pub(crate) struct Commands {
     commands: BTreeMap<Hook, Vec<String>>,
     deadline: Duration,
-    /// The environment variables that hold passwords.
     password_variables: Vec<String>,
 }
 

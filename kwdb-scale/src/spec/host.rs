@@ -200,7 +200,6 @@ impl std::fmt::Debug for HostSpec {
     }
 }
 
-/// Returns the host's own value if it is set, and otherwise the default.
 fn own_or_default<T: Clone + Default + PartialEq>(own: &T, default: &T) -> T {
     if *own == T::default() { default.clone() } else { own.clone() }
 }
@@ -257,7 +256,6 @@ impl HostSpec {
         defaults
     }
 
-    /// Fills the unset fields from the `defaults` that apply to this host.
     pub(super) fn with_defaults(&self, defaults: &Self) -> Self {
         let defaults = self.applicable_defaults(defaults);
         let mut env = defaults.env.clone();
@@ -314,7 +312,6 @@ impl HostSpec {
         self.name.as_ref().map_or("?", HostName::as_str)
     }
 
-    /// Validates and returns the transport with its settings.
     pub(super) fn resolve_reach(&self) -> Result<Reach, String> {
         let transport = self.transport.unwrap_or_default();
         if transport != Transport::Ssh {
@@ -393,7 +390,6 @@ impl HostSpec {
         Ok(Some(host))
     }
 
-    /// Validates and returns the mechanism that starts and stops the node's process.
     pub(super) fn resolve_owner(&self) -> Result<Owner, String> {
         if self.uses_deploy_script() {
             return Ok(Owner::Systemd { unit: deploy::UNIT.to_owned() });
@@ -429,7 +425,6 @@ impl HostSpec {
         Ok(Owner::Container { engine, name: container })
     }
 
-    /// Chooses the host's certificate directory: its own `certs_dir`, or else the cluster's.
     fn security(&self, base: &Path, cluster_certs: Option<&Path>) -> Security {
         let certs_dir = match (self.certs_dir.as_deref(), cluster_certs) {
             // An absolute path may be one of another machine.

@@ -203,12 +203,10 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Adds the file name and the line number to a validation error.
     pub(crate) fn error(&self, wrong: ValidationError) -> SpecError {
         self.error_at(self.spans.offset_of(&wrong.place), wrong.what)
     }
 
-    /// Explains an error of the TOML parser, with the file name and the line number.
     fn parse_error(&self, error: &toml::de::Error) -> SpecError {
         let offset = error.span().map(|span| span.start);
         let index = self.lines_before(offset.unwrap_or_default());
@@ -223,7 +221,6 @@ impl Source {
         SpecError::in_file(&self.file, line, what)
     }
 
-    /// Counts the lines that end before a byte offset.
     fn lines_before(&self, offset: usize) -> usize {
         self.text.get(..offset).unwrap_or_default().matches('\n').count()
     }
@@ -290,7 +287,6 @@ fn parse(file: &Path, text: String) -> Result<(ClusterSpec, Source), SpecError> 
     Ok((spec, source))
 }
 
-/// Returns the directory of the file, as an absolute path if possible.
 pub(crate) fn directory_of(file: &Path) -> PathBuf {
     let dir = file.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
     local_directory(dir)

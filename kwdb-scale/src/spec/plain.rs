@@ -2,7 +2,6 @@
 
 use super::ClusterSpec;
 
-/// Maximum edit distance between a misspelled name and the suggested one.
 const MAX_TYPO_DISTANCE: usize = 2;
 
 /// The characters that people write around a string.
@@ -11,7 +10,6 @@ const QUOTES: [char; 4] = ['"', '\'', '“', '”'];
 /// The parser's words for a value that must be a single string.
 const EXPECTED_STRING: [&str; 2] = ["expected a string", "expected path string"];
 
-/// Returns the parser's message, with each run of whitespace as one space.
 pub(super) fn one_line_message(error: &toml::de::Error) -> String {
     error.message().split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -39,7 +37,6 @@ pub(super) fn explain_parse_error(message: &str, line: &str) -> String {
     advice.unwrap_or_else(|| message.to_owned())
 }
 
-/// Explains characters that are invalid outside quotes.
 fn explain_stray_characters(line: &str) -> Option<String> {
     // Every second piece between quotation marks is inside a string, and is skipped.
     let unquoted: String = line.split(['"', '\'']).step_by(2).collect();
@@ -59,7 +56,6 @@ fn is_invisible(c: char) -> bool {
     matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
-/// Explains a missing key, an unknown key or an unknown value.
 fn explain_wrong_name(message: &str, line: &str) -> Option<String> {
     if let Some(name) = message.strip_prefix("missing field ") {
         return Some(format!("the key {name} is missing"));
@@ -99,7 +95,6 @@ fn explain_wrong_name(message: &str, line: &str) -> Option<String> {
     Some(explain_unknown_key(unknown, known))
 }
 
-/// Returns the first table that accepts this key.
 fn table_with_key(key: &str) -> Option<&'static str> {
     let tables = ["[cluster]", "[[host]]", "[sql]", "[ssh]", "[certificates]"];
     tables.into_iter().find(|table| accepts_key(table, key))
@@ -114,7 +109,6 @@ fn accepts_key(table: &str, key: &str) -> bool {
     }
 }
 
-/// Explains an error in a `[table]` or `[[table]]` line.
 fn explain_header(message: &str, line: &str) -> Option<String> {
     let table = line.trim_matches(['[', ']', ' ']);
     let is_list = line.starts_with("[[");
@@ -144,7 +138,6 @@ fn explain_header(message: &str, line: &str) -> Option<String> {
     })
 }
 
-/// Explains an error in a `key = value` line.
 fn explain_assignment(message: &str, key: &str, value: &str) -> Option<String> {
     if message == "duplicate key" {
         let or = if key == "name" { ", or begin the next host with `[[host]]`" } else { "" };
@@ -163,7 +156,6 @@ fn explain_assignment(message: &str, key: &str, value: &str) -> Option<String> {
     explain_value(message, key, value)
 }
 
-/// Explains a value that is malformed or has the wrong type.
 fn explain_value(message: &str, key: &str, value: &str) -> Option<String> {
     let is_hook = ["joined", "leaving", "removed"].contains(&key);
     if is_hook && contains_any(message, &["invalid type", "must be quoted"]) {
@@ -207,7 +199,6 @@ fn suggest_boolean(key: &str, value: &str) -> String {
     format!("`{key}` is true or false, without quotes{write}")
 }
 
-/// Returns `true` if the parser's `message` suggests that `value` is a list without its brackets.
 fn needs_brackets(message: &str, value: &str) -> bool {
     let has_several_strings = value.contains("\",") && !value.ends_with(',');
     message.ends_with(", expected a sequence")
@@ -220,8 +211,6 @@ fn suggest_list(key: &str, value: &str) -> String {
     format!("expected a list: write `{key} = [{value}]`")
 }
 
-/// Returns `true` if the parser's `message` suggests that `value` is a badly written string, or a list of
-/// them.
 fn needs_strings(message: &str, value: &str) -> bool {
     const BADLY_QUOTED: [&str; 5] = [
         "string values must be quoted",
@@ -264,12 +253,10 @@ fn contains_any(message: &str, phrases: &[&str]) -> bool {
     phrases.iter().any(|phrase| message.contains(phrase))
 }
 
-/// Splits a list at its commas, and removes the quotes around each item.
 fn unquoted_items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(|item| item.trim().trim_matches(QUOTES))
 }
 
-/// Formats the items as `"a", "b"`.
 fn quoted_list<'a>(items: impl Iterator<Item = &'a str>) -> String {
     let quoted: Vec<String> = items.map(|item| format!("\"{item}\"")).collect();
     quoted.join(", ")
@@ -299,7 +286,6 @@ fn explain_other_line(message: &str, line: &str) -> Option<String> {
     })
 }
 
-/// Returns the known name that is closest to `unknown`, if it is close enough to be a typo.
 pub(crate) fn closest_name<'a>(unknown: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |name: &&str| strsim::damerau_levenshtein(&unknown.to_lowercase(), name);
     // Skip much shorter names, because the edit distance to a huge `unknown` is slow to compute.

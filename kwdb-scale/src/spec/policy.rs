@@ -28,7 +28,6 @@ pub(super) fn check(policy: &Policy) -> Result<(), ValidationError> {
     from_table(&table.into_iter().collect()).map(drop)
 }
 
-/// Validates the table, and returns the default policy with the table's values applied.
 pub(super) fn from_table(table: &BTreeMap<String, toml::Value>) -> Result<Policy, ValidationError> {
     let known = known_keys();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();

@@ -18,7 +18,6 @@ use super::paths::{local_directory, path_to_read};
 use super::sql::Sql;
 use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, SshSpec, ValidationError, policy};
 
-/// The transport of a host, with its settings.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reach {
     Local {
@@ -51,14 +50,12 @@ impl Reach {
 /// A validated [`ClusterSpec`] with all defaults applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Resolved {
-    /// The file that it was read from.
     pub(crate) file: Option<PathBuf>,
     pub(crate) label: String,
     pub(crate) id: Option<ClusterId>,
     pub(crate) seeds: Vec<Address>,
     /// `true` if `seeds` is configured, and `false` if it defaults to the hosts' addresses.
     pub(crate) has_explicit_seeds: bool,
-    /// The hosts that have an explicit `owner`.
     pub(crate) hosts_with_explicit_owner: Vec<HostName>,
     pub(crate) secure: bool,
     /// Directory with `ca.crt` and client certificates.
@@ -83,7 +80,6 @@ pub(crate) struct Resolved {
     pub(crate) doubts: Vec<(String, String)>,
 }
 
-/// The hosts that have been validated so far.
 #[derive(Default)]
 struct ResolvedHosts {
     kwbase: Vec<KwbaseHost>,
@@ -174,12 +170,10 @@ impl Resolved {
         })
     }
 
-    /// Creates an error about this configuration or a file that it names.
     pub(crate) fn error(&self, what: impl Into<String>) -> SpecError {
         SpecError::new(self.file.as_deref(), what)
     }
 
-    /// Returns the name of this configuration, for messages.
     pub(crate) fn name(&self) -> String {
         match &self.file {
             Some(file) => file.display().to_string(),
@@ -215,12 +209,10 @@ impl Resolved {
         }
     }
 
-    /// Returns `true` if the commands for a host run directly on this machine.
     pub(crate) fn is_local(&self, host: &HostName) -> bool {
         self.reach.get(host).is_some_and(Reach::is_local)
     }
 
-    /// Returns the hosts in the form that planning uses.
     pub(crate) fn inventory(&self) -> Inventory {
         let ca_host = self.certificates.as_ref().and_then(|certificates| certificates.ca_host.clone());
         let configured_ca_host = ca_host.filter(|host| self.reach.contains_key(host));
@@ -270,7 +262,6 @@ fn find_doubts(spec: &ClusterSpec, base: &Path) -> Vec<(String, String)> {
     doubts
 }
 
-/// Returns the names of the environment variables that hold passwords.
 fn password_variables(spec: &ClusterSpec) -> Vec<String> {
     let of_store = spec.store.as_ref().and_then(|store| store.password_env.as_ref());
     let variables = [spec.sql.password_env.as_ref(), spec.ssh.sudo_password_env.as_ref(), of_store];
@@ -412,7 +403,6 @@ fn read_sudo_password(ssh: &SshSpec, base: &Path, hosts: &ResolvedHosts) -> Resu
 }
 
 impl ResolvedHosts {
-    /// Validates every `[[host]]`, with `[defaults]` applied.
     fn resolve(spec: &ClusterSpec, base: &Path, certs: Option<&Path>) -> Result<Self, ValidationError> {
         if spec.defaults.name.is_some() {
             let what = "[defaults]: name is for a [[host]]; leave it out";
@@ -427,7 +417,6 @@ impl ResolvedHosts {
         Ok(hosts)
     }
 
-    /// Validates a host, by itself and against the earlier ones, and adds it.
     fn add(&mut self, spec: &HostSpec, base: &Path, certs: Option<&Path>) -> Result<(), String> {
         let Some(name) = spec.name.clone() else {
             return Err("[[host]]: the name is missing; write, for example, name = \"n1\"".to_owned());
@@ -466,7 +455,6 @@ impl ResolvedHosts {
         Ok(())
     }
 
-    /// Checks that the host has a usable RPC address, which no earlier host has.
     fn check_rpc_address(&self, host: &KwbaseHost) -> Result<(), String> {
         let name = &host.name;
         let Some(address) = host.rpc_address() else {

@@ -95,7 +95,6 @@ impl SqlSpec {
     }
 }
 
-/// Returns the `given` timeout, which must be positive, or else the default.
 fn resolve_timeout(
     key: &str,
     given: Option<SignedDuration>,

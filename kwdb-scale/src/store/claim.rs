@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind, SharedStore};
 
-/// A repair's claim on the lock of the store.
 #[derive(Debug)]
 pub(crate) struct Claim {
     label: String,

@@ -47,12 +47,10 @@ impl Store {
         self.owner.get()
     }
 
-    /// Records the owner, unless another task was first.
     pub(crate) fn set_owner(&self, owner: Owner) {
         self.owner.get_or_init(|| owner);
     }
 
-    /// Returns the shared store, unless it is known to be another cluster's.
     pub(crate) fn shared(&self) -> Option<&Arc<dyn SharedStore>> {
         match self.owner() {
             Some(Owner::Other(_)) => None,

@@ -19,7 +19,6 @@ pub(super) fn with_way_out(error: PortError) -> PortError {
     tag_store_error(PortError::new(error.kind(), format!("{}; {WAY_OUT}", error.chain())))
 }
 
-/// Marks an error as that of a shared store.
 pub(crate) fn tag_store_error(error: PortError) -> PortError {
     error.with_tag(FromStore { way_out: WAY_OUT })
 }

@@ -26,7 +26,6 @@ async fn add_n4_until_it_waits_for_balance(range_mib: u64) -> (World, Cluster, O
     (world, cluster, operation)
 }
 
-/// Returns the record of the wait for balance in the newest operation.
 async fn balance_step(cluster: &Cluster) -> PastStep {
     newest(cluster).await.steps().get(BALANCE_STEP - 1).unwrap().clone()
 }

@@ -15,7 +15,6 @@ fn four_members() -> World {
     Layout { members: 4, kind: RangeKind::Relational, ranges: 20, range_mib: 64 }.settled()
 }
 
-/// Begins to remove n4, and stops while its replicas move.
 async fn stopped_removal(cluster: &Cluster) -> Unfinished {
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     until_replicas_move(&operation).await;

@@ -35,7 +35,6 @@ fn settled_members(members: u16) -> World {
     world
 }
 
-/// Kills the node of a host if it runs, and starts it again with n1 and n3 to join.
 fn restart(model: &mut Model, host: u16) {
     model.kill_node(&address(host));
     let start = SimHost::numbered(host).node_start(StartMode::MultiReplica, vec![address(1), address(3)]);
@@ -116,7 +115,6 @@ const FAILURES_OF_N2: [Condition; 6] = [
     },
 ];
 
-/// Returns the id and the diagnosis of each node that the status finds fault with.
 async fn diagnoses(cluster: &Cluster) -> Vec<(NodeId, Diagnosis)> {
     let observation = cluster.observe().await.unwrap();
     let mut status = cluster.status_of(&observation).await;

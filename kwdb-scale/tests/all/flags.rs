@@ -29,7 +29,6 @@ struct StartFlags<'a> {
     of_new_hosts: &'a str,
 }
 
-/// Returns three members, and the empty hosts n4 and n5.
 fn three_members(StartFlags { of_members, of_new_hosts }: StartFlags<'_>) -> World {
     let world = World::new(Config::default());
     (1..=3).for_each(|host| set_flags(&world, host, of_members));
@@ -138,7 +137,6 @@ fn simulated_members_crash_when_a_node_with_another_max_offset_starts() {
     assert!((1..=3).all(|host| !world.cluster().listening(&address(host))));
 }
 
-/// Creates a table with a partition whose three replicas must satisfy `constraint`.
 fn create_table_with_constraint(world: &World, constraint: &str) {
     world
         .cluster()

@@ -15,7 +15,6 @@ fn severity_of_disk_check(findings: &[Finding]) -> Option<Severity> {
     findings.iter().filter(|finding| finding.check == "disk-free").map(|finding| finding.severity).max()
 }
 
-/// Returns a cluster whose disks of 100 GiB have `free` bytes left.
 async fn with_free_space_on_every_disk(world: &World, free: u64) -> Cluster {
     let fill = Fault::Falsify(Arc::new(move |_, answer| {
         let Rows::Stores(stores) = &mut answer.rows else { return };

@@ -174,7 +174,6 @@ async fn hooks_run_after_join_before_stop_and_after_removal() {
     }
 }
 
-/// Replaces n4 with n5 until a faulty hook stops the operation. Each hook has a deadline of 20 ms.
 async fn replace_n4_until_hook_fails(
     world: &World,
     hook: Hook,
@@ -266,7 +265,6 @@ async fn plan_checker_rejects_a_stop_that_comes_before_its_hook() {
     assert!(check(&plan, no_observation).iter().any(|violation| violation.rule == "hooks-as-asked"));
 }
 
-/// Starts to remove n4, and recommissions it while its `leaving` hook blocks.
 async fn recommission_n4_by_hand_during_its_leaving_hook(world: &World) -> (Operation, Arc<Recorder>) {
     let (cluster, recorder) =
         cluster_with_hooks(Recorder::with_faults(world, &[(Hook::Leaving, Fault::Blocks)])).await;
@@ -299,7 +297,6 @@ async fn undo_runs_the_joined_hook_for_a_node_that_a_person_has_recommissioned()
     assert!(recorder.successful_calls().ends_with("joined n4"), "{}", recorder.successful_calls());
 }
 
-/// Undoes a removal of n4 whose `leaving` hook blocks, and returns the report of the undo.
 async fn undo_and_release_hook_once_n4_is_a_member(
     cluster: &Cluster,
     operation: &Operation,

@@ -65,7 +65,6 @@ impl After {
     }
 }
 
-/// Runs a removal until it crashes after the given step, and returns the unfinished operation.
 pub(crate) async fn interrupted(world: &World, change: Change, after: After) -> Past {
     let steps = after.steps_done();
     let crash = move |ports: Ports| Ports {
@@ -146,7 +145,6 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
     assert!(cluster.observe().await.unwrap().members().contains(&NodeId(5)));
 }
 
-/// Interrupts a scale-in that drains n5 of five members, and then kills n2. The host n6 is a spare.
 async fn n2_dies_during_interrupted_removal_of_n5(after: After) -> (World, Cluster, Past) {
     let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
     let world = World::started(5);

@@ -72,7 +72,6 @@ async fn removing_a_dead_node_only_warns_about_running_jobs() {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 
-/// Starts a change, and an export as soon as a node is marked.
 async fn start_with_export_at_mark(world: &World, cluster: &Cluster, change: Change) -> Operation {
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
     world.when(

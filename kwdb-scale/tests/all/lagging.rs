@@ -23,7 +23,6 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 type Control = Arc<Faulty<dyn DecommissionControl>>;
 
-/// Returns a handle whose answers `edit` changes.
 fn with_edited_answers(world: &World, edit: impl Fn(&mut Answer) + Send + Sync + 'static) -> ClusterBuilder {
     let fault = Fault::Falsify(Arc::new(move |_: &Query, answer: &mut Answer| edit(answer)));
     let facts = Arc::new(Faulty::new(world, world.ports().facts).with(Call::Fetch, Which::All, fault));
@@ -77,7 +76,6 @@ async fn start(builder: ClusterBuilder, change: Change) -> Operation {
     cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
 }
 
-/// Lets the operation run for `time`, and returns its events as text.
 async fn run_and_log_for(time: Duration, world: &World, operation: &Operation) -> String {
     let until = world.now() + time;
     let mut events = operation.events();
@@ -123,7 +121,6 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
     repair.wait().await.expect("the error of the mark must not stop the repair");
 }
 
-/// Returns a queue that adds the time of each nudge to `times`, and moves nothing.
 fn queue_that_records_times(world: &World, times: Arc<Mutex<Vec<Timestamp>>>) -> Arc<MockReplicateQueue> {
     let clock = world.clone();
     let mut queue = MockReplicateQueue::new();

@@ -60,7 +60,6 @@ impl Layout {
     }
 }
 
-/// Lets a running operation continue until its progress meets a condition.
 pub(crate) async fn until(operation: &kwdb_scale::Operation, holds: impl Fn(&kwdb_scale::Snapshot) -> bool) {
     while !holds(&operation.snapshot()) {
         assert_eq!(operation.snapshot().end, None);
@@ -68,7 +67,6 @@ pub(crate) async fn until(operation: &kwdb_scale::Operation, holds: impl Fn(&kwd
     }
 }
 
-/// Lets a running operation continue until it reports how many replicas are left to move.
 pub(crate) async fn until_replicas_move(operation: &kwdb_scale::Operation) {
     until(operation, |snapshot| snapshot.replicas.is_some()).await;
 }
@@ -92,7 +90,6 @@ struct Emptying {
     bytes_abandoned: u64,
 }
 
-/// Applies a change to a copy of `world`, and measures the emptying of n4.
 async fn measure_emptying(world: &World, change: Change) -> Emptying {
     let world = world.fork();
     let cluster = Cluster::simulated(&world);
@@ -181,7 +178,6 @@ struct MoveRequest {
     was_a_member_down: bool,
 }
 
-/// Records each request to move a range.
 #[derive(Debug)]
 struct Recorded {
     inner: Arc<dyn ReplicateQueue>,

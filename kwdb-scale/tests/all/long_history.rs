@@ -12,7 +12,6 @@ use kwdb_scale_local::FileJournals;
 use crate::large::PATIENCE;
 use crate::suspend::newest;
 
-/// Journal files that record which of them are opened.
 #[derive(Debug)]
 struct Watched {
     files: FileJournals,

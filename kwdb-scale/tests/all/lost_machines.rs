@@ -12,7 +12,6 @@ use kwdb_scale::{
 
 use crate::large::{until, until_replicas_move};
 
-/// Records `is_gone` of each `removed` hook.
 #[derive(Debug, Default)]
 struct Removals {
     were_gone: Mutex<Vec<bool>>,

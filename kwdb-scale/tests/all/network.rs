@@ -44,7 +44,6 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// Returns a moment that comes when `condition` first holds.
     fn when(world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
         let moment = Self::default();
         let time = moment.at.clone();
@@ -70,7 +69,6 @@ impl Moment {
         *self.at.get().expect("the moment has not come")
     }
 
-    /// Cuts a link from this moment on, for a while.
     fn then_cut(&self, world: &World, link: Link, length: Duration) {
         let [began, ended] = [self.clone(), self.clone()];
         let healed = link.clone();
@@ -181,7 +179,6 @@ async fn guard_recommissions_a_live_leaving_node_even_if_it_is_missing_from_goss
 
 const OUTAGE_OF_N3: Duration = Duration::from_secs(60);
 
-/// Cuts n3 off at each of the next marks of n5, and returns the moments of those marks.
 pub(crate) fn cut_off_n3_at_each_mark_of_n5(world: &World, times: usize) -> Vec<Moment> {
     let mut marks = Vec::new();
     let mut cleared = Moment::at_once(world);
@@ -252,7 +249,6 @@ impl HoldsFirstCall {
         connect(world, move |ports| Ports { control: control.clone(), ..without_move_requests(ports) }).await
     }
 
-    /// Cuts the link to the gateway for a while, if this is the first call of the kind to hold.
     fn cut_once(&self, via: &Gateway, call: Held) {
         if call == self.held && !self.has_held.swap(true, Ordering::Relaxed) {
             let link = Link::Node(via.address.clone());
@@ -281,7 +277,6 @@ impl DecommissionControl for HoldsFirstCall {
     }
 }
 
-/// The moments of a removal of n5 in which n3 fails.
 struct GuardTimes {
     marked: Timestamp,
     n3_seen_down: Timestamp,

@@ -285,7 +285,6 @@ async fn answer_names_the_other_nodes_of_the_machine() {
     assert_eq!(cluster.ok_to_stop(["n1"]).await.unwrap().shared_machine(), None, "n1 has its own machine");
 }
 
-/// Fails the query for the running statements.
 #[derive(Debug)]
 struct HiddenStatements {
     inner: Arc<dyn FactSource>,

@@ -18,9 +18,7 @@ const N2: &str = "127.0.0.1:26258";
 /// The state of a store, which a test changes when a record arrives.
 #[derive(Debug, Default)]
 struct State {
-    /// Appends never return.
     journal_hangs: bool,
-    /// The error of appends.
     journal_error: Option<PortErrorKind>,
     lease_error: Option<PortErrorKind>,
     /// How often the lease has expired and been renewed.
@@ -29,7 +27,6 @@ struct State {
     fixed_lease: Option<Duration>,
     is_extended: bool,
     is_released: bool,
-    /// The actions that were recorded as done.
     done: Vec<Act>,
     intent: Option<Act>,
 }
@@ -335,7 +332,6 @@ async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
     assert_eq!(journal.records().await.unwrap().len(), 2, "nothing follows `Begun` and `Admitted`");
 }
 
-/// Counts the journals that are opened.
 #[derive(Debug, Default)]
 struct Counting {
     inner: MemJournals,

@@ -105,7 +105,6 @@ async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
     assert_eq!(error.reason(), Some(ErrorReason::UndoRefused));
 }
 
-/// A lock that another operator always gets first, and uses to mark `n4`.
 #[derive(Debug)]
 struct LockAfterRivalMarksN4 {
     inner: Arc<dyn OperationLock>,

@@ -83,7 +83,6 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     assert_eq!(facts.logins.into_inner(), 3, "one login for each member");
 }
 
-/// Observes a cluster with an id, whose seeds fail with these errors.
 async fn observe_through_seeds_that_fail_with(kinds: &[PortErrorKind]) -> ObserveError {
     let errors = BTreeMap::from_iter((1..).map(|host| SimHost::numbered(host).address).zip(kinds.to_vec()));
     let mut facts = MockFactSource::new();

@@ -21,7 +21,6 @@ struct SeriesCluster {
 }
 
 impl SeriesCluster {
-    /// Returns the settled cluster, with an empty host that has the next number.
     fn with_empty_host(self) -> World {
         let Self { release, members, tables } = self;
         let world = World::started_with(Config::release(release), StartMode::MultiReplica, members);

@@ -23,7 +23,6 @@ struct SeriesCluster {
 }
 
 impl SeriesCluster {
-    /// Returns the settled cluster, with an empty host that has the next number.
     fn with_empty_host(self) -> World {
         let Self { members, ranges } = self;
         let world = Layout { members, kind: RangeKind::TimeSeries, ranges, range_mib: RANGE_MIB }.settled();
@@ -65,7 +64,6 @@ enum Blocks {
     AreUnsupported,
 }
 
-/// Records the queries, and lets some fail.
 #[derive(Debug)]
 struct Facts {
     inner: Arc<dyn FactSource>,
@@ -92,7 +90,6 @@ impl FactSource for Facts {
 }
 
 impl Facts {
-    /// Returns the number of queries for blocks since the last call.
     fn take_count_of_block_queries(&self) -> usize {
         self.asked.lock().unwrap().drain(..).filter(|query| matches!(query, Query::Blocks(_))).count()
     }

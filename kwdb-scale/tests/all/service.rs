@@ -292,7 +292,6 @@ async fn virtual_clock_waits_for_a_slow_custom_port() {
     cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
 
-/// Returns the first cause of type `T`.
 fn cause<T: std::error::Error + 'static>(error: &dyn std::error::Error) -> Option<&T> {
     std::iter::successors(error.source(), |cause| (*cause).source()).find_map(|cause| cause.downcast_ref())
 }

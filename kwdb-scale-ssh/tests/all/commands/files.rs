@@ -177,7 +177,6 @@ async fn download_error(ssh: &SshTransport, path: &std::path::Path) -> PortError
     ssh.get(&n1(), path.to_str().unwrap(), max_bytes).await.unwrap_err().kind()
 }
 
-/// A file that cannot be checked must not be reported as missing.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {

@@ -20,13 +20,11 @@ fn command(text: &str) -> Command {
     Command::new(["sh", "-c", text])
 }
 
-/// Returns `true` if the process exists and is not a zombie.
 fn is_alive(pid: u32) -> bool {
     std::path::Path::new(&format!("/proc/{pid}")).exists()
         && !std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default().contains(") Z ")
 }
 
-/// Returns the content of a file once it ends with a line break.
 fn read_if_complete(path: &std::path::Path) -> Option<String> {
     std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
 }

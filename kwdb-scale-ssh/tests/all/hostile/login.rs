@@ -70,7 +70,6 @@ async fn a_valid_key_is_rejected_for_the_wrong_user() {
     assert_eq!(run_prog(&server.transport()).await.unwrap(), NORMAL_OUTPUT);
 }
 
-/// Returns a keyboard-interactive login with these prompts and their answers.
 fn interactive_login(answers: [(&str, &str); 2]) -> Login {
     Login::KeyboardInteractive(
         answers.map(|(prompt, answer)| Answer::new(prompt, Secret::new(answer))).into(),
@@ -93,13 +92,10 @@ fn password_login(password: &str) -> Login {
     Login::Password(Secret::new(password))
 }
 
-/// Returns a keyboard-interactive login that answers with the right password, and then with `code`.
 fn interactive_login_with_code(code: &str) -> Login {
     interactive_login([("Password for me", "hunter2"), ("Code:", code)])
 }
 
-/// The server accepts the password `hunter2`. In a keyboard-interactive login, it then asks for the code
-/// `123456`.
 #[tokio::test]
 async fn login_works_with_the_right_password_or_the_right_answers() {
     let server = server_that_asks_for_passwords().await;

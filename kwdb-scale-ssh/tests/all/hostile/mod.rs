@@ -15,21 +15,18 @@ use tokio::time::timeout;
 
 use crate::idle_time::PATIENCE;
 
-/// The fake server's output for a command that succeeds.
 const NORMAL_OUTPUT: &str = "output";
 
 fn n1() -> HostName {
     "n1".into()
 }
 
-/// Returns a transport with a short connect timeout.
 fn transport(host: SshHost) -> SshTransport {
     let mut limits = SshLimits::default();
     limits.connect = Duration::from_secs(2);
     SshTransport::with_limits([(n1(), host)], limits).unwrap()
 }
 
-/// Runs `prog` with a secret argument and a deadline of 2 s.
 async fn run_prog(transport: &SshTransport) -> Result<String, PortError> {
     let command = Command::new(["prog", "hunter2"]).deadline(Duration::from_secs(2));
     transport.run(&n1(), &command).await.map(|output| output.stdout)

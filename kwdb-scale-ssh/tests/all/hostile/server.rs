@@ -27,18 +27,15 @@ const NEW_PASSWORD: &str = concat!(
     "                                                                                                  :"
 );
 
-/// How the server behaves.
 #[derive(Clone, Debug)]
 pub(super) enum Behaviour {
     /// Prints the marker line and some output, and exits with 0.
     Normal,
     /// Prints the same, then disconnects without an exit status.
     DisconnectAfterOutput,
-    /// Closes the channel without an exit status.
     OmitExitStatus,
     /// Accepts the command and sends nothing more.
     Stall,
-    /// Disconnects as soon as it receives the command.
     DisconnectAtOnce,
     /// Exits with 0, but its output ends partway through the marker line.
     TruncateStartLine,
@@ -46,15 +43,11 @@ pub(super) enum Behaviour {
     FloodWithoutStartLine,
     /// Reports process and group 1, for which `kill` would signal every process.
     ReportProcessOne,
-    /// Refuses to run the command.
     RefuseExec,
-    /// Refuses every session.
     RefuseSessions,
-    /// Never answers a login.
     StallLogin,
     /// Never answers a request to connect to the host `silent`.
     StallForward,
-    /// Requires the key and then the password.
     RequireKeyThenPassword,
     /// Opens a channel of every type to the client, prints the results, and exits with 0.
     OpenChannels,
@@ -76,12 +69,10 @@ pub(super) struct ConcurrentLogins {
 pub(super) struct Host {
     behaviour: Behaviour,
     pub(super) methods: Vec<MethodKind>,
-    /// Every command line received.
     pub(super) received_commands: Arc<Mutex<Vec<String>>>,
     pub(super) logins: Arc<ConcurrentLogins>,
     /// A login with a key waits for a permit of this.
     pub(super) gate: Arc<Semaphore>,
-    /// Number of initial connections to close before the SSH handshake.
     pub(super) connections_to_turn_away: usize,
     /// The channel of the first command, while it is open.
     first: Option<ChannelId>,
@@ -208,7 +199,6 @@ impl Host {
     }
 }
 
-/// Extracts the client's output marker from a command line.
 fn mark(line: &str) -> &str {
     let at = line.find(" kwdb-scale-").unwrap();
     line[at + 1..].split(' ').next().unwrap()

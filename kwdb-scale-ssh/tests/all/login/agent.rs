@@ -10,7 +10,6 @@ use super::{assert_login_fails, authorize, certify, log_in};
 use crate::sshd::{SshAgent, Sshd, installed, key, public};
 use crate::{DEFAULT_CONFIG, NO_PASSPHRASE};
 
-/// `Agent::only` selects the key of an agent that may be offered.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn login_works_with_the_selected_keys_of_an_agent() {

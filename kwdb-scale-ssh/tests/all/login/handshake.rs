@@ -111,7 +111,6 @@ async fn a_server_with_only_nist_curves_is_reached() {
     }
 }
 
-/// The client must not fall back to an outdated algorithm.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_server_with_only_outdated_algorithms_is_unsupported() {

@@ -12,7 +12,6 @@ use kwdb_scale_ssh::{HostKeyPolicy, KeyFile, SshHost};
 
 use crate::sshd::{Sshd, keygen, n1, public, transport, user};
 
-/// Runs `true` on the host.
 async fn log_in(host: SshHost) -> Result<(), PortError> {
     let command = kwdb_scale_core::ports::Command::new(["true"]);
     let result = transport(host).run(&n1(), &command).await;
@@ -28,7 +27,6 @@ async fn assert_login_fails(host: SshHost) -> PortError {
     error
 }
 
-/// Makes the server accept only these keys.
 fn authorize(sshd: &Sshd, keys: &[&Path]) {
     let text: String = keys.iter().map(|key| public(key)).collect();
     std::fs::write(sshd.path("authorized_keys"), text).unwrap();

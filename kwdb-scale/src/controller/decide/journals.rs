@@ -72,7 +72,6 @@ impl Situation<'_> {
         self.hold_of(newest)
     }
 
-    /// Returns `true` if the node has been live after the last record of `past`.
     fn has_run_since(&self, node: NodeId, past: &Past) -> bool {
         let expiration = self.observation.nodes.get(&node).and_then(|node| node.expiration.known());
         expiration.is_some_and(|end| *end > past.last_record())
@@ -91,7 +90,6 @@ impl Situation<'_> {
         })
     }
 
-    /// Returns an alert if a person has paused, stopped or undone the operation, and has not released it.
     pub(super) fn hold_of(&self, past: &Past) -> Option<Alert> {
         let token = past.hold_token().filter(|token| !self.desired.released.contains(token))?;
         Some(Alert::Held { operation: past.id().to_owned(), goal: past.goal(), token })
@@ -122,7 +120,6 @@ impl Situation<'_> {
         self.limits.removals_per_day.saturating_sub(removed.sum())
     }
 
-    /// Returns the node that has joined to take the place of `node`.
     pub(super) fn replacement_of(&self, node: NodeId) -> Option<NodeId> {
         self.history.operations().find_map(|past| replacement_in(past, node))
     }

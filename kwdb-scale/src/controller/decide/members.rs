@@ -96,8 +96,6 @@ impl Situation<'_> {
         self.hold_on(Task::Add(host)).map(Decision::CallPerson)
     }
 
-    /// Decides to remove a node once it has been missing from the desired members for `remove_after`, and to
-    /// wait until then.
     fn remove_when_due(&self, node: NodeId, host: HostName) -> Decision {
         let since = self.memory.unlisted_since.get(&node).copied().unwrap_or(self.memory.now);
         let until = later(since, self.limits.remove_after);

@@ -35,14 +35,12 @@ use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
 use crate::history::{History, Why};
 
-/// Everything on which a decision depends.
 pub(super) struct Situation<'a> {
     /// The time to compare with journals. The memory has a time of its own.
     pub(super) now: Timestamp,
     pub(super) observation: &'a Observation,
     pub(super) inventory: &'a Inventory,
     pub(super) hosts: HostMap<'a>,
-    /// All operations of the cluster.
     pub(super) history: &'a History,
     pub(super) desired: &'a Desired,
     pub(super) limits: &'a Limits,
@@ -50,7 +48,6 @@ pub(super) struct Situation<'a> {
     pub(super) memory: &'a Memory,
 }
 
-/// The decision of a round, with what the controller must report and remember.
 pub(super) struct Conclusion {
     pub(super) decision: Decision,
     /// Every cause that needs a person now.
@@ -136,14 +133,12 @@ fn alert_of(decision: &Decision) -> Option<Alert> {
     }
 }
 
-/// Returns the first action, or else the first reason not to act.
 fn most_urgent(decisions: Vec<Decision>) -> Decision {
     let reasons = decisions.into_iter().filter(|decision| *decision != Decision::Nothing);
     reasons.min_by_key(|decision| !decision.is_action()).unwrap_or(Decision::Nothing)
 }
 
 impl Situation<'_> {
-    /// Decides separately on nodes that are down, on unfinished operations, and on the list of members.
     fn find_needs(&self) -> Needs {
         let is_running = self.history.operations().any(|past| past.why() == Some(Why::Running));
         let on_nodes = self.decide_on_nodes();
@@ -163,7 +158,6 @@ impl Situation<'_> {
         Needs { decisions, on_nodes, on_members, difference: self.compare_members(), is_running }
     }
 
-    /// Collects the alerts of this round, from the decisions in `needs` and from faults that last.
     fn alerts(&self, needs: &Needs) -> Vec<Alert> {
         let mut alerts = Vec::from_iter(needs.decisions.iter().filter_map(alert_of));
         alerts.extend(self.members_alert(needs));
@@ -238,7 +232,6 @@ impl Situation<'_> {
     }
 }
 
-/// Returns the decision until a retry is due: to call a person if there is an alert, and otherwise to wait.
 fn await_retry(at: Timestamp, alert: Option<Alert>) -> Decision {
     alert.map_or(Decision::Wait(Wait::Retry(at)), Decision::CallPerson)
 }

@@ -18,7 +18,7 @@ use crate::history::Past;
 const LONGEST_LAPSE: Duration = Duration::from_secs(60);
 
 impl Situation<'_> {
-    /// Decides about the nodes that are down. Only a node that is down alone can be repaired.
+    /// Only a node that is down alone can be repaired.
     pub(super) fn decide_on_nodes(&self) -> Decision {
         let down = deaths(self.observation);
         // Healthy nodes can seem down for some seconds after another has died, so a brief lapse is no alert.

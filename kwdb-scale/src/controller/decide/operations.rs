@@ -175,7 +175,6 @@ impl Situation<'_> {
     }
 }
 
-/// Returns the number of resumes since the operation last made progress.
 fn count_vain_attempts(past: &Past) -> usize {
     past.resumed().iter().filter(|resumption| resumption.at > past.last_progress()).count()
 }

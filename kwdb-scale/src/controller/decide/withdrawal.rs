@@ -29,7 +29,6 @@ fn failing_host(past: &Past) -> Option<&HostName> {
     (is_by_controller(past) && goes_on && past.failures >= MIN_FAILED_RUNS).then_some(host)
 }
 
-/// Returns the host of each operation that was withdrawn in the last day.
 fn hosts_left_out(history: &History, now: Timestamp) -> impl Iterator<Item = &HostName> {
     let is_recent = move |past: &&Past| past.withdrawn_at.is_some_and(|at| now < later(at, DAY));
     history.operations().filter(is_recent).flat_map(|past| &past.ledger().plan.change.add)

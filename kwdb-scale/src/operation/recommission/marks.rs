@@ -172,7 +172,6 @@ impl Cluster {
         }
     }
 
-    /// Runs the `joined` hook for recommissioned nodes.
     async fn run_joined_hooks(&self, nodes: &[NodeId], observation: &Observation) -> Result<(), Error> {
         let Some(hooks) = &self.0.extras.hooks else { return Ok(()) };
         if !self.configured_hooks().contains(&Hook::Joined) {
@@ -273,7 +272,6 @@ fn choose_gateway(observation: &Observation, inventory: &Inventory, excluded: &[
         .min_by_key(|gateway| (gateway.host.is_none(), gateway.node))
 }
 
-/// Returns whether a node is marked as decommissioning, if that is known.
 pub(super) fn is_marked(observation: &Observation, id: &NodeId) -> Option<bool> {
     observation.nodes.get(id)?.decommissioning.known().copied()
 }

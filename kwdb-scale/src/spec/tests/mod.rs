@@ -37,7 +37,6 @@ fn append(file: &str, lines: &[&str]) -> String {
     format!("{file}{}\n", lines.join("\n"))
 }
 
-/// Returns `MINIMAL` with `line` as the first key of `[cluster]`.
 fn with_cluster_key(line: &str) -> String {
     MINIMAL.replace("[cluster]", &format!("[cluster]\n{line}"))
 }

@@ -26,12 +26,10 @@ async fn plan(cluster: &Cluster, change: Change) -> Plan {
     cluster.plan_within(change, PATIENCE).await.unwrap()
 }
 
-/// Starts removing node 5, and returns once it is marked as decommissioning.
 async fn start_removing_n5(cluster: &Cluster) -> Operation {
     remove_until_marked(cluster, &["n5"]).await
 }
 
-/// Starts removing `hosts`, and returns when the first step has marked them as decommissioning.
 async fn remove_until_marked(cluster: &Cluster, hosts: &[&str]) -> Operation {
     let operation = cluster.start(plan(cluster, Change::remove(hosts.iter().copied())).await).await.unwrap();
     let mut events = operation.events();

@@ -16,7 +16,6 @@ use crate::short_replicas::{RowCounter, create_time_series_table, ignore_progres
 use crate::switches::Switches as _;
 
 impl Scene {
-    /// Returns why the controller has not fenced. That must be its only alert.
     fn objection(&self) -> &Objection {
         match self.controller.alerts() {
             [Alert::NotFenced { objection, .. }] => objection,
@@ -70,7 +69,6 @@ impl Scene {
         self.world.cluster().freeze(&SimHost::numbered(host).address);
     }
 
-    /// Makes the next fence end the node of `host`.
     fn let_next_fence_kill(&self, host: &'static str) {
         let world = self.world.clone();
         self.site.state().after_fence = Some(Box::new(move || assert!(world.kill(host))));
@@ -183,7 +181,6 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
 }
 
 impl Scene {
-    /// Returns a spy that records each query for the row counts of replicas.
     pub(super) async fn restart_with_spy_on_row_counts(&mut self) -> Arc<RowCounter> {
         let spy = RowCounter::new(&self.world);
         let shared = spy.clone();
@@ -254,7 +251,6 @@ async fn addition_is_refused_for_missing_rows_even_if_the_service_asks_to_ignore
     assert_eq!(scene.count_operations().await, 0);
 }
 
-/// Lets the machine of n2 answer for n3.
 #[derive(Debug)]
 struct N2AnswersForN3(Arc<dyn NodeLifecycle>);
 
@@ -298,7 +294,6 @@ fn four_members_and_a_spare_on_separate_machines() -> World {
     world
 }
 
-/// Starts four members, where an inspection of n3 reaches the machine of n2.
 async fn scene_where_inspecting_n3_reaches_n2(sync_period: &str) -> Scene {
     let world = four_members_and_a_spare_on_separate_machines();
     world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();

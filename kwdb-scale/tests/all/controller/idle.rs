@@ -10,7 +10,6 @@ use kwdb_scale::{Address, async_trait};
 
 use super::{HOUR, MINUTE, Scene};
 
-/// Counts the scans of the ranges.
 #[derive(Debug)]
 struct Scans {
     inner: Arc<dyn FactSource>,

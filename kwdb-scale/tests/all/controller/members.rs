@@ -50,7 +50,6 @@ async fn controller_never_deletes_old_data_to_add_a_host() {
     assert_eq!(action.as_deref(), Some(&Decision::Add("n4".into())));
 }
 
-/// Separate times off the list do not add up.
 #[tokio::test]
 async fn member_that_is_only_briefly_unlisted_stays() {
     let mut scene = Scene::four_members_and_two_spares().await;

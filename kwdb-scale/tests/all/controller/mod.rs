@@ -36,7 +36,6 @@ const UNTIL_REMOVED: Duration = Duration::from_secs(10 * 60);
 #[derive(Default)]
 struct Site(Mutex<State>);
 
-/// A part of the service that can fail.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Part {
     Fence,
@@ -183,7 +182,6 @@ impl Scene {
         Self { world, site, store, cluster, controller }
     }
 
-    /// The cluster and its list have n1 to n3, and n5 is the spare.
     async fn three_members_and_one_spare() -> Self {
         let world = World::started(3);
         world.add_host(SimHost::numbered(5));
@@ -192,19 +190,16 @@ impl Scene {
         scene
     }
 
-    /// Returns a further handle on the store, with other ports.
     async fn cluster_with(&self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) -> Cluster {
         let builder = ClusterBuilder::simulated(&self.world).store(self.store.connect());
         builder.hooks(self.site.clone()).ports(wrap).build().await.unwrap()
     }
 
-    /// Restarts the controller on a handle with other ports.
     async fn restart_with_ports(&mut self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) {
         self.cluster = self.cluster_with(wrap).await;
         self.restart_controller();
     }
 
-    /// Runs rounds until one fails, and returns its reason.
     async fn run_until_a_round_fails(&mut self) -> kwdb_scale::Error {
         for _ in 0..60 {
             self.world.advance(limits().interval);
@@ -215,12 +210,10 @@ impl Scene {
         panic!("no round has failed");
     }
 
-    /// Puts a host on the list of desired members.
     fn list_as_member(&self, host: &'static str) {
         self.site.state().members.push(host);
     }
 
-    /// Takes a host off the list of members.
     fn unlist(&self, host: &str) {
         self.site.state().members.retain(|member| *member != host);
     }
@@ -259,7 +252,6 @@ impl Scene {
         self.site.state().alerts.join(", ")
     }
 
-    /// Releases the hold that the first alert names, as a person would.
     fn release_hold(&self) {
         let alerts = self.controller.alerts();
         let Some(Alert::Held { token, .. }) = alerts.first() else { panic!("nothing is held") };

@@ -17,7 +17,6 @@ use crate::property::sweep;
 /// Enough time for the controller to give up a failing host, and to try others.
 const TIME_TO_TRY_HOSTS: Duration = Duration::from_secs(90 * 60);
 
-/// Makes the start of a node fail on `hosts`.
 #[derive(Debug)]
 struct BadHosts {
     inner: Arc<dyn NodeLifecycle>,

@@ -50,7 +50,6 @@ async fn plan_of_a_repair_warns_if_the_dead_time_cannot_be_lowered() {
     assert!(!repair_plan_has_finding(&cluster, "dead-time-fixed").await);
 }
 
-/// Returns the time after which KWDB counts a silent store as dead.
 fn dead_time(world: &World) -> String {
     world.cluster().setting(TIME_UNTIL_DEAD).unwrap().to_owned()
 }
@@ -265,7 +264,6 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
     assert!(notes.contains(denied_statement), "{notes}");
 }
 
-/// Stops a repair that has lowered the dead time, and starts a second one with another spare.
 async fn start_second_repair_after_stopping_the_first(world: &World) -> (Cluster, Operation) {
     let cluster = cluster_that_can_be_watched(world).await;
     start_repair_and_assert_tables_move_before_mark(world, &cluster).await.stop().await.unwrap_err();

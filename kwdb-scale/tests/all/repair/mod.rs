@@ -20,7 +20,6 @@ const UNTIL_GOSSIP_FORGETS: Duration = Duration::from_secs(150);
 const STORE_OF_N1: StoreId = StoreId(11);
 const STORE_OF_N3: StoreId = StoreId(13);
 
-/// Returns a settled cluster with the table `app.rows`, and the spare hosts n8 and n9.
 fn settled_members(members: u16) -> World {
     let world = World::started(members);
     world.cluster().create_table(TableSpec::new("app", "rows", 90)).unwrap();
@@ -49,7 +48,6 @@ fn ranges_on_n3(world: &World) -> Vec<RangeRow> {
 
 const EXTRA_IDLE_RANGES: u32 = 300;
 
-/// Returns a cluster in which n3 has just died, and has left many ranges asleep.
 pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
     let world = settled_members(members);
     world.cluster().split("app", "rows", EXTRA_IDLE_RANGES);
@@ -61,7 +59,6 @@ pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
     world
 }
 
-/// Returns a handle that lets `visit` read or change the answer to every query.
 pub(crate) async fn cluster_that_passes_answers_to(
     world: &World,
     visit: impl Fn(&Query, &mut Answer) + Send + Sync + 'static,

@@ -16,7 +16,6 @@ use super::{
 };
 use crate::large::{PATIENCE, until};
 
-/// Records the ranges that are requested.
 #[derive(Debug)]
 struct Requests {
     inner: Arc<dyn ReplicateQueue>,
@@ -24,7 +23,6 @@ struct Requests {
 }
 
 impl Requests {
-    /// Returns a handle on the cluster, and the record of its requests to move ranges.
     async fn watch(world: &World) -> (Cluster, Arc<Self>) {
         let requests = Arc::new(Self { inner: world.ports().queue.unwrap(), ranges: Mutex::default() });
         let queue = requests.clone();
@@ -52,7 +50,6 @@ impl ReplicateQueue for Requests {
     }
 }
 
-/// Returns three members, of which n3 is dead, with one live and one dropped time-series database.
 fn dead_n3_with_ranges_of_a_dropped_database() -> World {
     let world = settled_members(3);
 

@@ -128,7 +128,6 @@ impl FactSource for ChangedAnswers {
 
 pub(crate) fn ignore_progress(_: usize, _: usize) {}
 
-/// Creates the time-series table `plant.meters`, and lets its ranges spread.
 pub(crate) fn create_time_series_table(world: &World) {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
     world.cluster().create_table(table).unwrap();
@@ -170,7 +169,6 @@ struct Plant {
 }
 
 impl Plant {
-    /// Starts members with the table `plant.meters`. The host n9 is free.
     async fn with_members(members: u16) -> Self {
         Self::on(World::started(members)).await
     }
@@ -186,7 +184,6 @@ impl Plant {
         Self { cluster: builder.build().await.unwrap(), world, counter }
     }
 
-    /// Returns a further handle, whose answers pass through `change`.
     async fn cluster_with_answers(
         &self,
         change: impl Fn(&Address, Result<Answer, PortError>) -> Result<Answer, PortError> + Send + Sync + 'static,
@@ -214,7 +211,6 @@ impl Plant {
         self.cluster.start(self.cluster.plan(change).await.unwrap()).await.unwrap()
     }
 
-    /// Begins a scale-in of n4, and crashes once that is marked.
     async fn crash_after_marking_n4(&self) {
         let marked = Arc::new(Notify::new());
         let notify = marked.clone();
@@ -231,7 +227,6 @@ impl Plant {
         self.cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap()
     }
 
-    /// Returns the [`short_nodes`] of the last operation in the history.
     async fn warned_in_history(&self) -> BTreeSet<Option<NodeId>> {
         short_nodes(&self.cluster.history().await.unwrap().last().unwrap().warnings())
     }
