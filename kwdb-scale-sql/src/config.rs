@@ -114,7 +114,6 @@ impl SqlSourceBuilder {
     }
 }
 
-/// Splits an address into host and port. Fails if either is missing or invalid.
 pub(crate) fn host_and_port(address: &Address) -> Result<(&str, u16), PortError> {
     let host = address.host();
     match address.port() {

@@ -72,7 +72,6 @@ impl Connector {
         })
     }
 
-    /// Returns the builder of error messages about the node at `address`.
     pub(crate) fn peer<'a>(&'a self, address: &'a Address) -> Peer<'a> {
         Peer { address, user: &self.user, secure: self.tls.is_some() }
     }
@@ -155,7 +154,6 @@ pub(crate) struct TextRows {
 }
 
 impl TextRows {
-    /// Returns the total size of the values in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.rows.iter().flatten().flatten().map(String::len).sum()
     }
@@ -169,7 +167,6 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Spawns `io`, the future that drives the socket of `client`.
     pub(crate) fn start<F>(client: Client, io: F, address: &Address) -> Self
     where
         F: Future<Output = Result<(), tokio_postgres::Error>> + Send + 'static,

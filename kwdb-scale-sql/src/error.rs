@@ -8,7 +8,6 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::Address;
 use tokio_postgres::error::DbError;
 
-/// The node and user of a connection, for error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer<'a> {
     pub(crate) address: &'a Address,
@@ -30,7 +29,6 @@ impl Peer<'_> {
         PortError::new(kind, format!("{}: {line}", self.address))
     }
 
-    /// Converts an error that occurred while connecting or logging in.
     pub(crate) fn connect_error(&self, error: tokio_postgres::Error) -> PortError {
         let (kind, text) = match error.as_db_error() {
             Some(db) => self.explain_refused_login(db),
@@ -48,7 +46,6 @@ impl Peer<'_> {
         self.error(kind, text).with_source(error)
     }
 
-    /// Returns the kind and the message for a server's error during the login.
     fn explain_refused_login(&self, db: &DbError) -> (PortErrorKind, String) {
         if db.message().contains("SSL connection required") {
             let text =
@@ -121,7 +118,6 @@ impl Peer<'_> {
         (PortErrorKind::Authentication, text)
     }
 
-    /// Converts the error of a statement on an established connection.
     pub(crate) fn statement_error(&self, error: tokio_postgres::Error) -> PortError {
         let (kind, text) = if let Some(db) = error.as_db_error() {
             self.explain_server_error(db)
@@ -195,7 +191,6 @@ pub(crate) fn is_serialization_failure(error: &tokio_postgres::Error) -> bool {
     error.code().is_some_and(|c| c.code() == "40001")
 }
 
-/// Quotes a user name as an SQL identifier, if it needs quoting.
 fn quote_identifier(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');

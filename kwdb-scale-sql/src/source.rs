@@ -52,10 +52,8 @@ const FIRST_QUERY_WAIT: Duration = Duration::from_secs(2);
 /// Time for which the error of a background connection attempt is kept for the next query to that node.
 const FAILURE_TTL: Duration = Duration::from_secs(10);
 
-/// A connection is closed if it was not used for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The connection state of one node.
 #[derive(Default)]
 struct NodeState {
     connection: Option<Connection>,
@@ -131,7 +129,6 @@ impl SqlSource {
             .map_err(|error| self.inner.connector.peer(gateway).error(error.kind(), error.to_string()))
     }
 
-    /// Returns the connection state of a node, which is created on first use.
     fn slot(&self, gateway: &Address) -> Arc<Slot> {
         let mut nodes = self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = nodes.entry(gateway.clone()).or_insert_with(|| {

@@ -38,11 +38,9 @@ pub(crate) type SharedLoss = Arc<Mutex<Option<Loss>>>;
 pub(crate) enum Loss {
     /// The server sent a disconnect message with this reason.
     Disconnected(String),
-    /// The connection failed with this error.
     Broke(String),
 }
 
-/// Builds the client configuration: the algorithms to offer and the keepalive settings.
 pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Config {
     let keys = check.algorithms();
     let certificates = if check.has_known_ca() { keys.clone() } else { Vec::new() };
@@ -96,7 +94,6 @@ fn aes_in_hardware() -> bool {
     false
 }
 
-/// Handles the server's messages on one connection.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) check: HostCheck,

@@ -39,12 +39,10 @@ where
     })
 }
 
-/// Builds the error for a configured local file that cannot be used.
 pub(crate) fn local_file_error(what: impl Into<String>, error: io::Error) -> PortError {
     PortError::new(local_file_kind(&error), what).with_source(error)
 }
 
-/// Returns the error kind for an I/O error on a local file.
 pub(crate) fn local_file_kind(error: &io::Error) -> PortErrorKind {
     match error.kind() {
         io::ErrorKind::NotFound => PortErrorKind::NotFound,
@@ -82,7 +80,6 @@ impl SshFault {
     }
 }
 
-/// An error cause that is tagged with an [`SshFault`].
 #[derive(Debug)]
 pub(crate) struct TaggedCause {
     fault: SshFault,
@@ -126,7 +123,6 @@ impl From<PortError> for NotConnected {
 /// Lines that sshd sends instead of its version when it temporarily rejects a client.
 const TEMPORARY_REJECTIONS: [&str; 2] = ["Exceeded MaxStartups", "Not allowed at this time"];
 
-/// The error of a handshake: either russh's own, or our rejection of the host key.
 #[derive(Debug)]
 pub(crate) enum HandshakeError {
     Ssh(russh::Error),

@@ -36,7 +36,6 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Like [`read`], but decodes the content as UTF-8.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     // Leave the bytes out of the error, since they may be secret.
     String::from_utf8(read(path)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.utf8_error()))

@@ -28,7 +28,6 @@ pub(super) mod client_tag {
     pub(crate) const TERMINATE: u8 = b'X';
 }
 
-/// The state of a session's transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum TransactionStatus {
     Idle,
@@ -49,19 +48,16 @@ impl SqlError {
     }
 }
 
-/// The reply to a statement.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reply {
     /// A result set in the text format; `None` is NULL.
     Rows { columns: Vec<String>, rows: Vec<Vec<Option<String>>> },
     /// Only a command tag.
     Done(&'static str),
-    /// The reply to an empty statement.
     Empty,
 }
 
 impl Reply {
-    /// One row of one column.
     pub(crate) fn value(column: &str, value: impl Into<String>) -> Self {
         Self::Rows { columns: vec![column.to_owned()], rows: vec![vec![Some(value.into())]] }
     }
@@ -73,12 +69,10 @@ pub(crate) enum Startup {
     Ssl,
     Gss,
     Cancel,
-    /// A request for a session, with its parameters.
     Session(Vec<(String, String)>),
     Unknown(u32),
 }
 
-/// Reads the first message of a connection.
 pub(crate) async fn read_startup<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Startup> {
     let body = read_body(stream).await?;
     let (code, rest) = body.split_first_chunk::<4>().ok_or(io::ErrorKind::InvalidData)?;
@@ -104,12 +98,10 @@ fn parse_parameters(bytes: &[u8]) -> Vec<(String, String)> {
     parameters
 }
 
-/// Returns the text of a message whose body is one string.
 pub(crate) fn body_text(body: &[u8]) -> String {
     String::from_utf8_lossy(body.strip_suffix(b"\0").unwrap_or(body)).into_owned()
 }
 
-/// Reads a tagged message.
 pub(crate) async fn read_message<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<(u8, Vec<u8>)> {
     let tag = stream.read_u8().await?;
     Ok((tag, read_body(stream).await?))
@@ -133,7 +125,6 @@ impl Out {
         &self.0
     }
 
-    /// Appends `AuthenticationOk`.
     pub(crate) fn authentication_ok(&mut self) {
         self.message(b'R', &0u32.to_be_bytes());
     }
@@ -143,12 +134,10 @@ impl Out {
         self.message(b'R', &3u32.to_be_bytes());
     }
 
-    /// Appends `ParameterStatus`.
     pub(crate) fn parameter(&mut self, name: &str, value: &str) {
         self.message(b'S', &[name.as_bytes(), b"\0", value.as_bytes(), b"\0"].concat());
     }
 
-    /// Appends `ReadyForQuery`.
     pub(crate) fn ready(&mut self, status: TransactionStatus) {
         let indicator = match status {
             TransactionStatus::Idle => b'I',
@@ -158,7 +147,6 @@ impl Out {
         self.message(b'Z', &[indicator]);
     }
 
-    /// Appends `ErrorResponse`, with the fields for severity (`S`), code (`C`) and message (`M`).
     pub(crate) fn error(&mut self, error: &SqlError) {
         let mut body = b"SERROR\0C".to_vec();
         body.extend_from_slice(error.code.as_bytes());
@@ -184,7 +172,6 @@ impl Out {
         }
     }
 
-    /// Appends `RowDescription`.
     fn row_description(&mut self, columns: &[String]) {
         let mut body = encode_count(columns.len()).to_vec();
         for column in columns {
@@ -215,7 +202,6 @@ impl Out {
         self.message(b'D', &body);
     }
 
-    /// Appends `CommandComplete`.
     fn complete(&mut self, tag: &str) {
         self.message(b'C', &[tag.as_bytes(), b"\0"].concat());
     }

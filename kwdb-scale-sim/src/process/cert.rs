@@ -31,7 +31,6 @@ pub(super) fn main(args: &[String]) -> i32 {
     reply.code
 }
 
-/// The output and the exit code of a command.
 struct Reply {
     stdout: String,
     stderr: String,
@@ -48,7 +47,6 @@ impl Reply {
     }
 }
 
-/// Runs `kwbase cert …`, and returns its output instead of printing it. `args` begin with `cert`.
 fn run_command(args: &[String]) -> Reply {
     let sub_command = args.get(1).map(String::as_str).unwrap_or_default();
     let Some(help) = help_text(sub_command) else {
@@ -81,7 +79,6 @@ fn run_command(args: &[String]) -> Reply {
     }
 }
 
-/// Returns the part of a help text that begins with `Usage:`.
 fn usage_of(help: &str) -> String {
     help.split_once("Usage:").map_or(String::new(), |(_, usage)| format!("Usage:{usage}"))
 }
@@ -134,7 +131,6 @@ impl CertCommand {
         }
     }
 
-    /// Returns the directory that the flag or the environment names, or else the default.
     fn certs_dir(&self) -> String {
         if let Some(dir) = self.args.get("certs-dir") {
             return dir.to_owned();
@@ -165,7 +161,6 @@ impl CertCommand {
         Key::new(bits).map_err(|error| error.to_string())
     }
 
-    /// Writes a file. An existing one is an error, unless the command has `--overwrite`.
     fn write(&self, path: &str, mode: u32, content: &[u8]) -> Result<(), String> {
         let mut options = fs::OpenOptions::new();
         options.write(true).mode(mode);
@@ -330,7 +325,6 @@ impl CertCommand {
         names.into_iter().map(|name| (format!("{dir}/{name}.crt"), format!("{dir}/{name}.key"))).collect()
     }
 
-    /// Returns the output of `cert list`.
     fn list(&self) -> Result<String, String> {
         let dir = self.certs_dir();
         self.check_keys_are_private().map_err(|error| format!("cannot load certificates: {error}"))?;
@@ -349,7 +343,6 @@ impl CertCommand {
     }
 }
 
-/// Reads a CA, and checks that the key belongs to the certificate.
 fn read_ca(ca_path: &str, key_path: &str) -> Result<(Authority, Certificate), String> {
     let ca_text = read_file(ca_path)?;
     if !read_file(key_path)?.contains("PRIVATE KEY-----") {
@@ -378,7 +371,6 @@ fn is_valid_user_name(user: &str) -> bool {
     first_is_valid && rest_is_valid && user.len() <= 63
 }
 
-/// Returns the line of `cert list` for the certificate at `path`, whose text is `pem`.
 fn listing_line(path: &str, key_path: &str, pem: &str) -> String {
     const EMPTY: &str = "\"\"";
 
@@ -402,7 +394,6 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
-/// Returns the hosts that a certificate is valid for: names first, then IP addresses.
 fn certified_hosts(pem: &str) -> Vec<String> {
     let mut hosts = Certificate::from_pem(pem).map(|certificate| certificate.names).unwrap_or_default();
     hosts.sort_by_key(|host| host.parse::<std::net::IpAddr>().is_ok());
@@ -516,7 +507,6 @@ mod tests {
         }
     }
 
-    /// Uses the certificates that the replay has left in `c`.
     fn assert_list_refuses_a_key_that_the_group_can_read(root: &str) {
         fs::set_permissions(format!("{root}/c/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
         let refused = run_command(&args_in(root, "list --certs-dir=c"));
@@ -545,7 +535,6 @@ mod tests {
         }
     }
 
-    /// Runs the recorded commands in the new directory `root`, and compares their results.
     fn assert_replay_matches_recording(root: &str, run: impl Fn(&[String]) -> Reply) {
         fs::create_dir(root).unwrap();
         let mut listed = String::new();
@@ -573,8 +562,6 @@ mod tests {
         assert!(lines[4].starts_with("Client\tclient.root.crt\tclient.root.key\t"), "{listed}");
     }
 
-    /// Asserts the modes of the files that the recording leaves, and that the CA has issued the node's
-    /// certificate.
     fn assert_file_modes_and_issuer(root: &str) {
         for (file, mode) in
             [("ca.crt", 0o644), ("ca.key", 0o600), ("node.key", 0o600), ("client.root.key.pk8", 0o600)]

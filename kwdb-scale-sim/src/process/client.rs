@@ -24,7 +24,6 @@ use crate::pgwire::Stream;
 /// `KWBASE_CONNECT_TIMEOUT`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Runs the command and returns the exit code.
 pub(crate) fn main(args: &[String]) -> i32 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -69,7 +68,6 @@ enum Failure {
     Text(String),
 }
 
-/// Returns `true` if the command talks to a node. Help does not, nor does `node` without a sub-command.
 fn needs_connection(args: &[String]) -> bool {
     let asks_for_help = args.iter().any(|arg| arg == "--help" || arg == "-h");
     match args.first().map(String::as_str) {
@@ -122,7 +120,6 @@ async fn run_on_node(args: &[String]) -> Result<i32, Failure> {
     }
 }
 
-/// Returns the value of `--flag=value` or `--flag value`, or else that of the environment variable.
 fn flag_or_variable(args: &[String], flag: &str, variable: &str) -> Option<String> {
     let prefix = format!("{flag}=");
     if let Some(value) = args.iter().find_map(|arg| arg.strip_prefix(prefix.as_str())) {
@@ -136,7 +133,6 @@ fn flag_or_variable(args: &[String], flag: &str, variable: &str) -> Option<Strin
     env::var(variable).ok()
 }
 
-/// Returns the `host:port` of `--url` or `--host`, completed with the defaults.
 fn server_address(args: &[String]) -> String {
     let from_url = flag_or_variable(args, "--url", "KWBASE_URL").and_then(|url| host_of_url(&url));
     let host = from_url.or_else(|| flag_or_variable(args, "--host", "KWBASE_HOST")).unwrap_or_default();
@@ -167,7 +163,6 @@ fn certs_dir(args: &[String]) -> PathBuf {
     }
 }
 
-/// Returns `true` if the error shows that the server does not speak TLS.
 fn server_lacks_tls(error: &io::Error) -> bool {
     let tls = error.get_ref().and_then(|source| source.downcast_ref::<rustls::Error>());
     error.kind() == io::ErrorKind::UnexpectedEof || matches!(tls, Some(rustls::Error::InvalidMessage(_)))
@@ -261,7 +256,6 @@ fn missing_certificate(owner: &str) -> Failure {
     ))
 }
 
-/// Returns the message of an insecure client that a secure node has turned away.
 fn needs_tls_message(args: &[String]) -> String {
     if is_sql(args) {
         return "password authentication failed for user root".to_owned();
@@ -273,7 +267,6 @@ fn needs_tls_message(args: &[String]) -> String {
     )
 }
 
-/// Returns the message for a failed TLS handshake.
 fn handshake_message(error: &io::Error) -> String {
     if server_lacks_tls(error) {
         "cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\n\

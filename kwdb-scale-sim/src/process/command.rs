@@ -37,7 +37,6 @@ pub(super) fn run_locally(args: &[String]) -> CliReply {
 }
 
 impl NodeServer {
-    /// Runs a client's command and streams its output back.
     pub(super) async fn run_command<S: Stream>(
         &self,
         stream: &mut S,
@@ -116,11 +115,9 @@ fn complete_args(hello: ClientHello, address: &Address) -> Vec<String> {
     args
 }
 
-/// The arguments of `kwbase sql`.
 struct SqlArgs<'a> {
     /// The values of `-e`. Each may hold several statements.
     scripts: Vec<&'a String>,
-    /// The separator of the printed columns.
     separator: char,
 }
 
@@ -148,7 +145,6 @@ fn sql_error_text(error: &SqlError) -> String {
     format!("ERROR: {}\n{state}Failed running \"sql\"\n", error.message)
 }
 
-/// Formats one line of CSV or TSV.
 fn separated_line<'a>(values: impl Iterator<Item = &'a str>, separator: char) -> String {
     let quoted = values.map(|value| {
         if value.contains([separator, '"', '\n']) {
@@ -197,7 +193,6 @@ fn authenticated_env(args: &[String], security: &Security) -> ClientEnv {
     }
 }
 
-/// Returns the value of the last `--certs-dir`.
 fn certs_dir(args: &[String]) -> Option<&str> {
     let index = args.iter().rposition(|arg| arg == "--certs-dir" || arg.starts_with("--certs-dir="))?;
     match args.get(index)?.split_once('=') {

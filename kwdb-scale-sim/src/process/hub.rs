@@ -42,14 +42,13 @@ const GRPC_PREFACE: u8 = b'P';
 /// The first byte of [`CLIENT_MAGIC`].
 const KWBASE_COMMAND: u8 = b'K';
 
-/// The port of a node at which a client has connected. Without `--sql-addr`, both are the same port.
+/// Without `--sql-addr`, both are the same port.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Port {
     Rpc,
     Sql,
 }
 
-/// A SQL user.
 pub(crate) struct User {
     pub(crate) password: Option<String>,
     pub(crate) admin: bool,
@@ -158,7 +157,6 @@ impl Hub {
         self.users().get(user).is_some_and(|user| user.admin)
     }
 
-    /// Records the command that a process was started with.
     pub(crate) fn record_start_command(&self, process: u64, command: ReportedCommand) {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner).insert(process, command);
     }
@@ -190,7 +188,6 @@ fn lock(cluster: &Shared) -> MutexGuard<'_, Cluster> {
     cluster.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The TLS acceptors of a secure node.
 #[derive(Clone)]
 struct Tls {
     /// For SQL clients that ask for TLS, and for the HTTP port.
@@ -208,7 +205,6 @@ impl Tls {
     }
 }
 
-/// The identity of an RPC's caller.
 #[derive(Clone, Debug)]
 pub(super) enum Caller {
     /// `root` or `node`, or anyone on an insecure cluster.
@@ -220,7 +216,6 @@ pub(super) enum Caller {
 }
 
 impl Caller {
-    /// Identifies the caller by the common name of its client certificate.
     pub(super) fn new(name: Option<String>) -> Self {
         match name.as_deref() {
             Some("root" | "node") => Self::Root,
@@ -265,7 +260,6 @@ impl NodeServer {
         Arc::new(Self { hub, process, address, sql_address, tls, phase, transactions: Mutex::new(0) })
     }
 
-    /// Uses new certificates for all future connections.
     pub(crate) fn renew_certificates(&self, tls: TlsAcceptor) {
         *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = Some(Tls::new(tls));
     }
@@ -305,7 +299,6 @@ impl NodeServer {
         &self.sql_address
     }
 
-    /// Returns a channel with the stage of the node's shutdown.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Phase> {
         self.phase.subscribe()
     }
@@ -338,7 +331,6 @@ impl NodeServer {
         view
     }
 
-    /// Closes every connection.
     pub(crate) fn close(&self) {
         self.phase.send_replace(Phase::Closed);
     }
@@ -372,8 +364,7 @@ impl NodeServer {
         }
     }
 
-    /// Returns `true` if a connection to `port` may begin with this byte. With `--sql-addr`, each port
-    /// accepts only its own protocol.
+    /// With `--sql-addr`, each port accepts only its own protocol.
     fn port_accepts(&self, port: Port, first_byte: u8) -> bool {
         if self.sql_address == self.address {
             return true;
@@ -406,7 +397,6 @@ impl NodeServer {
         }
     }
 
-    /// Serves a connection of the HTTP port.
     pub(crate) async fn serve_http<S: Stream>(self: Arc<Self>, stream: S) -> io::Result<()> {
         let mut phase = self.phase.subscribe();
         let serve = crate::http::serve(stream, self.tls().map(|tls| tls.sql), || self.readiness());

@@ -28,7 +28,6 @@ use crate::pgwire::{Stream, with_prefix};
 /// Configuration of the lab's process, stored in the file [`CONFIG`] in its directory.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct LabConfig {
-    /// The port to listen at.
     pub(crate) port: u16,
     /// A secret that every request to the lab must include.
     pub(crate) token: String,
@@ -69,7 +68,6 @@ pub(crate) struct LabAddress {
 }
 
 impl LabAddress {
-    /// Reads it from the lab's directory.
     pub(crate) fn read(dir: &Path) -> io::Result<Self> {
         Ok(serde_json::from_slice(&fs::read(dir.join(ADDRESS))?)?)
     }
@@ -106,7 +104,6 @@ impl LabAddress {
     }
 }
 
-/// Runs the lab and returns the exit code.
 pub(crate) fn main(dir: &Path) -> i32 {
     // Use a new session, so that Ctrl-C in the caller's terminal does not reach the lab.
     let _ = rustix::process::setsid();
@@ -193,7 +190,6 @@ fn publish_address(address: &LabAddress, dir: &Path, hub: Option<&Hub>) -> io::R
     Ok(text)
 }
 
-/// Completes when the owner closes the pipe on standard input.
 async fn wait_until_owner_exits() {
     let (closed, is_closed) = tokio::sync::oneshot::channel();
     // Use a thread, because a read of standard input cannot be cancelled.
@@ -204,7 +200,6 @@ async fn wait_until_owner_exits() {
     let _ = is_closed.await;
 }
 
-/// Serves each connection to the lab's port in a task of its own. Never returns.
 async fn accept_at_port(listener: TcpListener, lab: &Arc<Lab>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -240,7 +235,6 @@ async fn accept_at_socket(listener: Option<UnixListener>, lab: &Arc<Lab>) {
     }
 }
 
-/// Completes when the address file has been deleted or changed.
 async fn wait_until_file_changes(file: PathBuf, text: Vec<u8>) {
     while fs::read(&file).is_ok_and(|content| content == text) {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -279,7 +273,6 @@ impl Lab {
         }
     }
 
-    /// Serves a client that a node's process has forwarded from `port`.
     async fn serve_client<S: Stream + 'static>(
         &self,
         stream: BufReader<S>,
@@ -435,7 +428,6 @@ impl Lab {
         are_rows_healthy && are_gauges_healthy
     }
 
-    /// Carries out a request of the lab's owner.
     fn control(&self, control: Control) -> ControlReply {
         match control {
             Control::Ping => ControlReply::Done,
@@ -466,7 +458,6 @@ impl Lab {
     }
 }
 
-/// Returns the CA with which the model starts a node.
 fn model_authority(cluster: &Cluster, registration: &Registration) -> io::Result<Option<String>> {
     // Gossip silently rejects a node with another cluster's data. Model that as a node with a different CA.
     if let Some(stored_id) = &registration.cluster

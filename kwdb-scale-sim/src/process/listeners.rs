@@ -138,7 +138,6 @@ pub fn refusing_address() -> io::Result<(TcpSocket, Address)> {
     Ok((socket, address))
 }
 
-/// Binds the ports of a process, and returns the tasks that serve them.
 async fn serve_ports(server: &Arc<NodeServer>, view: &ProcessView) -> io::Result<JoinSet<()>> {
     let mut tasks = JoinSet::new();
 
@@ -160,7 +159,6 @@ async fn serve_ports(server: &Arc<NodeServer>, view: &ProcessView) -> io::Result
     Ok(tasks)
 }
 
-/// Follows the model's process until it exits, and then stops the tasks that serve its ports.
 async fn close_ports_on_exit(server: Arc<NodeServer>, mut ports: JoinSet<()>) {
     while server.publish_phase().is_some_and(|view| !matches!(view.phase, Phase::Exited { .. })) {
         server.hub().tick().await;

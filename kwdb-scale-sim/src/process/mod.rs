@@ -103,7 +103,6 @@ fn reap_orphans() -> i32 {
     }
 }
 
-/// Runs a `kwbase` command line for the lab in `dir`, and returns the exit code.
 fn run_kwbase(dir: &std::path::Path, args: &[String]) -> i32 {
     match args.first().map(String::as_str) {
         Some("cert") => cert::main(args),

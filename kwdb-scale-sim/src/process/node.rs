@@ -25,7 +25,6 @@ use super::wire::{
 use super::{READY_ADDRESS_VARIABLE, client, print, socket_address};
 use crate::cli::StartArgs;
 
-/// Runs `kwbase start …` and returns the exit code.
 pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     let command = args.first().map(String::as_str).unwrap_or_default();
     if args.iter().any(|arg| arg == "--help" || arg == "-h") {
@@ -69,7 +68,6 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     open_and_run(lab, args, &start).unwrap_or_else(|message| fail_boxed(command, &message))
 }
 
-/// Reads the certificates, opens the stores and runs the node. Returns its exit code.
 fn open_and_run(lab: &Path, args: &[String], start: &StartArgs) -> Result<i32, String> {
     let certs = start.certs_dir.as_deref().map(read_certs).transpose();
     let certs = certs.map_err(|message| {
@@ -164,7 +162,6 @@ async fn accept_and_close(listener: TcpListener) {
     }
 }
 
-/// Returns what the lab needs to know to start this node in the model.
 fn registration(args: &[String], stores: &[Store], certs: Option<NodeCerts>) -> Registration {
     Registration {
         args: args.to_vec(),
@@ -242,7 +239,6 @@ async fn either_signal(first: &mut Signal, second: &mut Signal) {
     }
 }
 
-/// Reads a secure node's certificates again, and sends them to the lab.
 async fn reload_certificates(start: &StartArgs, stores: &[Store], to_lab: &mut (impl AsyncWrite + Unpin)) {
     match start.certs_dir.as_deref().map(read_certs) {
         Some(Ok(certs)) => {
@@ -271,7 +267,6 @@ fn reported_command(args: &[String]) -> ReportedCommand {
     (command_line, environment)
 }
 
-/// The listeners and their accepted connections.
 struct Ports {
     listeners: JoinSet<()>,
     /// Every connection holds a clone of the sender, so the channel closes when all have ended.
@@ -311,7 +306,6 @@ impl Ports {
     }
 }
 
-/// Copies bytes between a client and the lab, and holds `guard` until the connection ends.
 async fn forward_to_lab(mut client: TcpStream, lab: LabAddress, ask: Ask, guard: mpsc::Sender<()>) {
     if let Ok(mut stream) = lab.ask(ask).await {
         let _ = client.set_nodelay(true);
@@ -345,14 +339,12 @@ fn brpc_address(args: &[String], host: &str) -> Option<String> {
     }
 }
 
-/// Returns `true` if neither `--brpc-addr` nor `--listen-addr` gives brpc a host.
 fn lacks_brpc_host(args: &[String]) -> bool {
     let Some(brpc) = StartArgs::flag_value(args, "brpc-addr") else { return false };
     let listen = StartArgs::flag_value(args, "listen-addr");
     port_without_host(&brpc).is_some() && listen.is_none_or(|listen| listen.starts_with(':'))
 }
 
-/// Returns the port of an address whose host is missing or 0.0.0.0.
 fn port_without_host(brpc: &str) -> Option<&str> {
     brpc.strip_prefix(':').or_else(|| brpc.strip_prefix("0.0.0.0:"))
 }
@@ -375,7 +367,6 @@ fn read_certs(dir: &str) -> Result<NodeCerts, String> {
     })
 }
 
-/// Writes the files with the node's addresses and its pid.
 fn write_address_and_pid_files(start: &StartArgs, stores: &[Store]) -> io::Result<()> {
     if let Some(store) = stores.first() {
         store.write("kwbase.listen-addr", start.listen.as_str())?;
@@ -390,7 +381,6 @@ fn write_address_and_pid_files(start: &StartArgs, stores: &[Store]) -> io::Resul
     Ok(())
 }
 
-/// Tells a waiting `start --background` that the node is ready.
 fn report_ready_to_parent() {
     let parent = env::var(READY_ADDRESS_VARIABLE).ok().and_then(|address| address.parse::<SocketAddr>().ok());
     if let Some(address) = parent {
@@ -425,7 +415,6 @@ fn announce_startup(start: &StartArgs, stores: &[Store], status: &str, cluster: 
     }
 }
 
-/// Appends a line to the node's log, which is in its first store.
 fn log(stores: &[Store], text: &str) {
     if let Some(store) = stores.first() {
         store.log(text);
@@ -448,7 +437,6 @@ fn insecure_warning(host: &str) -> String {
     )
 }
 
-/// Prints the node's last message, if any, and returns `code`.
 fn report_exit(message: &str, code: i32) -> i32 {
     if !message.is_empty() {
         // The real one prints this on standard output.
@@ -457,13 +445,11 @@ fn report_exit(message: &str, code: i32) -> i32 {
     code
 }
 
-/// Prints an error of the server in a box of asterisks, and returns the exit code.
 fn fail_boxed(command: &str, message: &str) -> i32 {
     eprintln!("*\n* ERROR: ERROR: {}\n*\nERROR: {message}", message.replace('\n', "\n* "));
     report_failure(command)
 }
 
-/// Prints the last line of a failed command, and returns the exit code.
 fn report_failure(command: &str) -> i32 {
     eprintln!("Failed running \"{command}\"");
     1

@@ -36,7 +36,6 @@ use crate::pgwire::{self, Phase, Stream};
 const DRAIN_CALL: Duration = Duration::from_millis(1_005);
 
 impl NodeServer {
-    /// Serves an HTTP/2 connection until it closes.
     pub(super) async fn serve_rpc<S: Stream>(self: Arc<Self>, stream: S, caller: Caller) -> io::Result<()> {
         let mut phase = self.subscribe();
         let admin = Admin { server: Arc::clone(&self), caller };
@@ -64,7 +63,6 @@ struct Admin {
 type DrainResponses = Pin<Box<dyn Messages<Item = Result<DrainResponse, Status>> + Send>>;
 
 impl Admin {
-    /// Routes a request to the method that its path names.
     async fn serve(self, request: http::Request<Incoming>) -> http::Response<Body> {
         if let Err(refused) = self.caller.check_allowed() {
             return refused.into_http();
@@ -257,7 +255,6 @@ impl Drop for Runs<'_> {
     }
 }
 
-/// Converts an `EnqueueRange` request for the model, or rejects it with the server's message.
 fn validate_enqueue(request: EnqueueRangeRequest) -> Result<Enqueue, Status> {
     if request.node_id < 0 {
         let text = format!("node_id must be non-negative; got {}", request.node_id);
@@ -285,7 +282,6 @@ fn node_ids(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().map(|id| NodeId(id.cast_unsigned())).collect()
 }
 
-/// Returns the gRPC status with which the real server reports this error of `method`.
 fn grpc_status(error: &RpcError, method: &str) -> Status {
     match error {
         RpcError::WaitingForInit => {

@@ -351,7 +351,6 @@ fn session_variable(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns the SQLSTATE code and the message with which KWDB reports an error.
 fn to_sql_error(error: QueryError) -> SqlError {
     match error {
         QueryError::NoSuchFunction => SqlError::new("42883", error.to_string()),

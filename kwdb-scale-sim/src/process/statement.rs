@@ -64,7 +64,6 @@ pub(super) enum Statement {
     },
 }
 
-/// The value of a constant query. Some values depend on the session or the time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Value {
     Text(&'static str),
@@ -74,7 +73,6 @@ pub(super) enum Value {
 }
 
 impl Statement {
-    /// Parses a statement. Returns `None` if the simulator does not support it.
     pub(super) fn parse(sql: &str) -> Option<Self> {
         let original = tokenize(sql.trim().trim_end_matches(';'));
         let lower: Vec<String> = original.iter().map(|token| token.to_ascii_lowercase()).collect();
@@ -115,7 +113,6 @@ fn skip_if_not_exists<'a>(tokens: &'a [&'a str]) -> &'a [&'a str] {
     tokens.strip_prefix(&["if", "not", "exists"]).unwrap_or(tokens)
 }
 
-/// Returns `rest`, the last tokens of a statement in lower case, with the case that they have in `original`.
 fn with_original_case<'a>(rest: &[&str], original: &'a [String]) -> &'a [String] {
     original.get(original.len() - rest.len()..).unwrap_or_default()
 }
@@ -295,7 +292,6 @@ fn tokenize(sql: &str) -> Vec<String> {
     tokens
 }
 
-/// Appends the rest of a quoted string to `token`, including the closing quote.
 fn read_to_closing_quote(quote: char, chars: &mut Peekable<Chars<'_>>, token: &mut String) {
     while let Some(next) = chars.next() {
         token.push(next);
@@ -311,7 +307,6 @@ fn is_word_character(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-/// Removes the quotes around a token, if any, and makes doubled quotes inside it single.
 fn unquoted(token: &str) -> String {
     for quote in ["'", "\""] {
         if let Some(inner) = token.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {

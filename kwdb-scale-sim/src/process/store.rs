@@ -22,7 +22,6 @@ struct Manifest {
     cluster: Option<String>,
 }
 
-/// An open store. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct Store {
     path: PathBuf,
@@ -67,12 +66,10 @@ impl Store {
         format!("{}#{}", self.path.display(), self.manifest.store)
     }
 
-    /// The cluster whose data the store holds.
     pub(crate) fn cluster(&self) -> Option<String> {
         self.manifest.cluster.clone()
     }
 
-    /// Returns `true` if the store has the start mode file.
     pub(crate) fn has_mode(&self) -> bool {
         self.path.join(START_MODE).exists()
     }
@@ -85,7 +82,6 @@ impl Store {
             .any(|file| file.metadata().is_ok_and(|file| file.len() == 0))
     }
 
-    /// Records that the store has joined a cluster, and writes the start mode if given.
     pub(crate) fn record_join(&mut self, cluster: &str, mode: Option<&str>) -> io::Result<()> {
         self.manifest.cluster = Some(cluster.to_owned());
         if let Some(mode) = mode {
@@ -94,12 +90,10 @@ impl Store {
         self.save_manifest()
     }
 
-    /// Writes a small file into the directory.
     pub(crate) fn write(&self, name: &str, content: &str) -> io::Result<()> {
         fs::write(self.path.join(name), content)
     }
 
-    /// Appends a line to `logs/kwbase.log`.
     pub(crate) fn log(&self, text: &str) {
         let logs = self.path.join("logs");
         let written = fs::create_dir_all(&logs)
@@ -138,7 +132,6 @@ fn engine_error(path: &Path, error: &io::Error) -> String {
     format!("failed to create engines: {}: {error}", path.display())
 }
 
-/// Lists a directory, and skips whatever cannot be read.
 fn readable_entries(directory: PathBuf) -> impl Iterator<Item = fs::DirEntry> {
     fs::read_dir(directory).into_iter().flatten().flatten()
 }
@@ -152,12 +145,11 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(unfinished, path)
 }
 
-/// Returns a random name that is very unlikely to repeat.
 pub(crate) fn fresh_name() -> String {
     format!("{:016x}{:016x}", random(), random())
 }
 
-/// Returns a random number. `RandomState` is the standard library's only source of randomness.
+/// `RandomState` is the standard library's only source of randomness.
 pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }

@@ -46,14 +46,10 @@ pub(crate) struct Registration {
     pub(crate) reported_command: ReportedCommand,
     /// One key for each store. A wiped store gets a new key.
     pub(crate) stores: Vec<String>,
-    /// The cluster whose data the stores hold.
     pub(crate) cluster: Option<String>,
-    /// True if the first store has the file `kwbase.start_mode`.
     pub(crate) has_mode: bool,
-    /// True if a store has lost its time-series rows.
     #[serde(default)]
     pub(crate) has_lost_rows: bool,
-    /// Certificates of a secure node.
     pub(crate) certs: Option<NodeCerts>,
 }
 
@@ -98,11 +94,9 @@ pub(crate) enum NodeSignal {
 /// Requests of the lab's owner.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Control {
-    /// Checks that the lab is running.
     Ping,
     /// Creates the table `app.kv` with this many ranges.
     Ranges(u32),
-    /// Asks if every range is fully replicated.
     Replicated,
     /// Creates or updates a SQL user.
     User { name: String, password: Option<String>, admin: bool },
@@ -124,7 +118,6 @@ pub(crate) enum ControlReply {
 pub(crate) struct ClientHello {
     /// The command line without the program's name.
     pub(crate) args: Vec<String>,
-    /// True if standard output is a terminal.
     pub(crate) terminal: bool,
 }
 
@@ -135,7 +128,6 @@ pub(crate) const CLIENT_MAGIC: &[u8] = b"KWTWIN1 ";
 /// A message from a node to a kwbase client command.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum ClientEvent {
-    /// The node has accepted the command.
     Accepted,
     Stdout(String),
     Stderr(String),

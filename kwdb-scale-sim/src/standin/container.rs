@@ -15,7 +15,6 @@ impl Standin {
         format!("kwdb/kwdb:{}", self.release)
     }
 
-    /// Returns the security flag for commands inside the container.
     fn container_security_flag(&self) -> &'static str {
         if self.secure { "--certs-dir=/kaiwudb/certs" } else { "--insecure" }
     }
@@ -30,7 +29,6 @@ impl Standin {
         ]
     }
 
-    /// Returns the `kw-status` script of a container installation.
     pub(super) fn container_kw_status(&self) -> String {
         let flag = self.container_security_flag();
         format!(
@@ -38,7 +36,6 @@ impl Standin {
         )
     }
 
-    /// Returns the systemd unit of a container installation.
     pub(super) fn container_unit(&self) -> String {
         let extra_lines: String = self.service.iter().map(|line| format!("{line}\n")).collect();
         format!(

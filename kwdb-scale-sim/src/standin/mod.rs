@@ -242,7 +242,6 @@ impl Standin {
         lines.join("\n") + "\n"
     }
 
-    /// Returns the systemd unit of a bare-metal installation.
     fn unit(&self) -> String {
         let Self { address, port, http_port, brpc_port, user, .. } = self;
         let bin = self.at("/usr/local/kaiwudb/bin").display().to_string();
@@ -270,7 +269,6 @@ impl Standin {
     }
 }
 
-/// Fails if the path has a character that would break the scripts.
 fn check_safe_for_shell(path: &Path) -> io::Result<()> {
     let text = path.to_string_lossy();
     if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
@@ -280,7 +278,6 @@ fn check_safe_for_shell(path: &Path) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, what))
 }
 
-/// Creates a symlink, and first removes any file of that name.
 fn replace_link(target: &Path, link: &Path) -> io::Result<()> {
     match fs::remove_file(link) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -32,7 +32,6 @@ fn nodes_4_and_5(world: &World) -> [NodeId; 2] {
     [4, 5].map(|n| gateway(world, n).node)
 }
 
-/// Returns a kwbase adapter that is configured with the world's hosts.
 fn kwbase(world: &World) -> Kwbase<SimTransport> {
     let described = world.hosts().into_iter().map(|host| KwbaseHost {
         program: "kwbase".to_owned(),
@@ -46,7 +45,6 @@ fn kwbase(world: &World) -> Kwbase<SimTransport> {
     Kwbase::new(Arc::new(world.transport()), described).unwrap()
 }
 
-/// Adds a fresh host, and a host that is misconfigured with the first node's port.
 fn add_fresh_and_broken_hosts(world: &World) -> [SimHost; 2] {
     let fresh = SimHost::numbered(9);
     let broken = SimHost { address: SimHost::numbered(1).address, ..SimHost::numbered(10) };

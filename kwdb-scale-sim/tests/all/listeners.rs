@@ -63,7 +63,6 @@ async fn connect(address: &Address) -> Result<Client, tokio_postgres::Error> {
     Ok(client)
 }
 
-/// Returns the values of the rows among a server's messages.
 fn cells(messages: &[SimpleQueryMessage]) -> Vec<Vec<Option<String>>> {
     let rows = messages.iter().filter_map(|m| match m {
         SimpleQueryMessage::Row(row) => Some(row),
@@ -322,7 +321,6 @@ async fn clients_stall_until_the_quorum_is_restored() {
     new_connection.await.unwrap();
 }
 
-/// The certificate that a client presents.
 enum ClientCert<'a> {
     Missing,
     RootFrom(&'a Path),

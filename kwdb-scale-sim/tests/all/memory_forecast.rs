@@ -30,7 +30,6 @@ struct Size {
     bytes_per_range: u64,
 }
 
-/// Returns a cluster of this size in which no replica moves any more.
 fn settled_world(config: Config, Size { nodes, ranges, bytes_per_range }: Size) -> World {
     let config = Config { store_capacity: 1 << 42, ..config };
     let world = World::started_with(config, StartMode::MultiReplica, nodes);
@@ -126,7 +125,6 @@ async fn forecast_fits_two_nodes_removed_together() {
     assert_within_factor_of_two(forecast_seconds(&forecast), took, "two of six");
 }
 
-/// Removes node 6, asserts that this takes over twice as long as forecast, and returns the measurements.
 async fn remove_node_6_slower_than_forecast(world: &World) -> Former {
     let (observation, plan) = plan_scale_in(world, &[6], Pace::Tail).await;
     let first = forecast_seconds(&forecast(&observation, &plan, NO_MEASUREMENTS));
@@ -158,7 +156,6 @@ async fn forecast_uses_the_speed_of_an_earlier_removal_only_if_it_is_similar() {
     assert_within_factor_of_two(forecast_seconds(&second), took, "the second removal");
 }
 
-/// An earlier removal is ignored if it moved far fewer replicas or used another pace.
 fn assert_dissimilar_removals_are_ignored(observation: &Observation, plan: &Plan, former: &Former) {
     let forecast_with_edited = |edit: &dyn Fn(&mut Former)| {
         let mut other = former.clone();

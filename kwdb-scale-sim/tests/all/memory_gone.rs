@@ -96,7 +96,6 @@ async fn plan_and_run(world: &World, ports: Ports, operation: Goal) -> End {
     plan_and_begin(world, ports, operation).await.run().await
 }
 
-/// Returns the final report of an operation, which must have reached its goal.
 #[track_caller]
 fn expect_done(end: End) -> String {
     match end {
@@ -113,7 +112,6 @@ fn expect_stopped(end: End) -> Stopped {
     }
 }
 
-/// Returns a flag that is set as soon as `condition` holds.
 fn flag_when(world: &World, condition: impl Fn(&Cluster) -> bool + Send + 'static) -> Arc<Mutex<bool>> {
     let flag = Arc::new(Mutex::new(false));
     let shared = Arc::clone(&flag);
@@ -125,7 +123,6 @@ async fn refusal_text(world: &World, goal: Goal) -> String {
     try_plan(world, &world.ports(), goal).await.unwrap_err().to_string()
 }
 
-/// Asserts that `node` has no replica and that no range is under-replicated.
 #[track_caller]
 fn assert_repaired(world: &World, node: u32) {
     let cluster = world.cluster();
@@ -382,7 +379,6 @@ fn live_replicas_up_to_three(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
     ranges.iter().map(|r| (r.range_id, r.replicas.iter().filter(|s| lives(s)).count().min(3))).collect()
 }
 
-/// Returns a flag that is set once a range has fewer live replicas than now, and fewer than three.
 fn flag_when_a_needed_replica_is_lost(world: &World) -> Arc<Mutex<bool>> {
     let live_before = live_replicas_up_to_three(&world.cluster());
     flag_when(world, move |cluster| {

@@ -82,7 +82,6 @@ async fn scales_a_secure_cluster_out_and_in() {
     assert_scales_out_and_in(Config { security: Security::Ca("lab".to_owned()), ..Config::default() }).await;
 }
 
-/// Removes the last of four nodes with the command line.
 async fn assert_removes_node_4(world: &World, kwbase: Kwbase<SimTransport>) {
     let kwbase = Arc::new(kwbase);
     let ports = Ports { control: kwbase.clone(), lifecycle: kwbase, ..world.ports() };
@@ -133,7 +132,6 @@ async fn command_without_the_cluster_name_is_rejected() {
     assert!(error.chain().contains("expects cluster name"), "{}", error.chain());
 }
 
-/// Runs a mark, a recommission, and the commands of a whole scale-in.
 async fn assert_every_kind_of_command_succeeds(world: &World, kwbase: Kwbase<SimTransport>) {
     let via = gateway(world, 1);
     let marked = kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();

@@ -22,18 +22,15 @@ struct Timeline {
 }
 
 impl Timeline {
-    /// Returns the seconds from when the nodes became empty to the end of the operation.
     fn seconds_after_empty(&self) -> f64 {
         self.events.last().unwrap().0.duration_since(self.empty).as_secs_f64()
     }
 
-    /// Returns the index of the first event that is wanted.
     fn position(&self, is_wanted: impl Fn(&Progress) -> bool) -> usize {
         self.events.iter().position(|(_, event)| is_wanted(event)).unwrap()
     }
 }
 
-/// Removes `leaving` from a cluster of `nodes` nodes, and records the operation's events.
 async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
     let world = World::started_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, nodes);
     world.cluster().create_table(table_with_ranges(40)).unwrap();

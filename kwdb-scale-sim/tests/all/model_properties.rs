@@ -69,7 +69,6 @@ fn perform(cluster: &mut Cluster, op: &Op, StepsPerAdvance(steps): StepsPerAdvan
     }
 }
 
-/// Returns the results of all queries through every node, as text.
 fn all_query_results(cluster: &Cluster) -> String {
     let queries = [
         Query::Cluster,

@@ -15,12 +15,10 @@ fn store_of(cluster: &Cluster, node: u32) -> StoreId {
     stores_via(cluster, 1).iter().find(|s| s.node_id == NodeId(node)).unwrap().store_id
 }
 
-/// Returns the ranges with exactly this many voters.
 fn ranges_with_voters(cluster: &Cluster, voters: usize) -> Vec<RangeRow> {
     ranges_via(cluster, 1).into_iter().filter(|r| r.replicas.len() == voters).collect()
 }
 
-/// Counts the ranges in `with_five` that have fewer than three replicas outside the stores in `down`.
 fn count_below_three_live(cluster: &Cluster, with_five: &BTreeSet<u64>, down: &[StoreId]) -> usize {
     let live = |r: &RangeRow| r.replicas.iter().filter(|s| !down.contains(s)).count();
     ranges_via(cluster, 1).iter().filter(|r| with_five.contains(&r.range_id.0) && live(r) < 3).count()

@@ -54,7 +54,6 @@ fn readiness_probe(cluster: &Cluster, node: u32) -> Option<Health> {
     cluster.health(&address(node), true)
 }
 
-/// Returns three members, a minute after node 4 was decommissioned and stopped.
 fn cluster_with_node_4_removed() -> Cluster {
     let mut cluster = settled_cluster(4);
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();

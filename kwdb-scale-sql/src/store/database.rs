@@ -29,7 +29,6 @@ const SCHEMA: &str = "1";
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Time for which a write is repeated while the server is down.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(30);
-/// Pause between two attempts.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// Keeps a proxy from dropping an idle connection, and closes one whose server has vanished.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
@@ -40,7 +39,6 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 const CONFIGURE_SESSION: &str = "SET synchronous_commit = on; SET statement_timeout = '5s'; \
      SET client_min_messages = error; SET default_transaction_isolation = 'read committed'";
 
-/// The parameters of a statement.
 pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
 /// A pool of connections. Each call takes its own, so that a slow one delays no other.
@@ -104,7 +102,6 @@ impl Database {
         }
     }
 
-    /// Records whether this handle holds the operation lock.
     pub(super) fn set_holds_lock(&self, holds_lock: bool) {
         self.holds_lock.store(holds_lock, Ordering::Relaxed);
     }
@@ -125,7 +122,6 @@ impl Database {
         PortError::new(kind, format!("the store at {}: {text}", self.address))
     }
 
-    /// Returns a column of a row.
     pub(super) fn column<'a, T: FromSql<'a>>(&self, row: &'a Row, column: usize) -> Result<T, PortError> {
         row.try_get(column).map_err(|error| self.error(PortErrorKind::Malformed, error_chain(&error)))
     }
@@ -160,7 +156,6 @@ impl Database {
         self.query_on(connection, sql, parameters).await
     }
 
-    /// Runs a statement, and keeps the connection if it succeeds.
     async fn query_on(
         &self,
         mut connection: Connection,
@@ -210,7 +205,6 @@ impl Database {
         Ok(connection)
     }
 
-    /// Opens a socket and logs in, with TLS if that is configured.
     async fn log_in(&self, password: Option<&Secret>) -> Result<Connection, PortError> {
         let mut config = self.config.clone();
         if let Some(password) = password {
@@ -237,7 +231,6 @@ impl Database {
         connection.map_err(|error| self.explain(&error))
     }
 
-    /// Fails if the server is not PostgreSQL, or is a standby.
     async fn require_postgres_primary(&self, connection: &mut Connection) -> Result<(), PortError> {
         match self.query_value(connection, "SELECT version()").await {
             Ok(version) if version.starts_with("PostgreSQL ") => {}
@@ -254,7 +247,6 @@ impl Database {
         Ok(())
     }
 
-    /// Creates the tables if they are missing, and checks their version.
     async fn ensure_tables(&self, connection: &mut Connection) -> Result<(), PortError> {
         // `to_regclass` gives NULL for a missing table, which arrives here as an empty text.
         if self.query_value(connection, "SELECT to_regclass('kwscale_schema')").await?.is_empty() {

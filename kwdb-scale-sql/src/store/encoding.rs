@@ -35,7 +35,6 @@ impl PostgresStore {
     }
 }
 
-/// Replaces each character outside ASCII by its JSON escape.
 fn escape_non_ascii(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for unit in text.encode_utf16() {

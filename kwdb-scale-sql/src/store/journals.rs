@@ -42,7 +42,6 @@ struct StoredJournal {
 }
 
 impl PostgresStore {
-    /// Runs a query, and returns the first column of each row.
     pub(super) async fn query_strings(
         &self,
         sql: &str,

@@ -44,7 +44,6 @@ const HOLDER: &str = "
            ceil(extract(epoch FROM greatest(renewed_until, extended_until) - clock_timestamp()))::bigint
     FROM kwscale_lock WHERE name = $1 AND token IS NOT NULL";
 
-/// The claim that a handle and its clones have on the lock.
 #[derive(Default)]
 pub(super) struct Claim {
     /// The token of the latest attempt to take the lock.
@@ -180,7 +179,6 @@ impl PostgresStore {
     }
 }
 
-/// The holder of the lock, as the server sees it.
 struct Holder {
     label: String,
     is_renewing: bool,
@@ -188,7 +186,6 @@ struct Holder {
 }
 
 impl Holder {
-    /// Names the holder of the lock, and says how long it can keep others out.
     fn describe(&self) -> String {
         let Self { label, seconds_left, .. } = self;
         if self.is_renewing {

@@ -48,7 +48,6 @@ fn read_first_line(file: &Path) -> Option<Secret> {
     password.ok().filter(|password| !password.expose().is_empty())
 }
 
-/// The last login that the server has rejected.
 #[derive(Default)]
 pub(super) struct LastRejection {
     rejection: Mutex<Option<Rejection>>,

@@ -142,7 +142,6 @@ fn write(dir: &Path, file: &str, content: &str) -> PathBuf {
     path
 }
 
-/// Extracts the SEC1 key from its PKCS#8 wrapper and encodes it as PEM.
 fn sec1(key: &KeyPair) -> String {
     let pkcs8 = key.serialize_der();
     // The SEC1 key starts with these DER bytes: a sequence of 107 bytes, and version 1.

@@ -134,7 +134,6 @@ async fn assert_append_is_refused_once_record_1_is_lost(server: &Postgres, store
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
 }
 
-/// Asserts that taking the lock fails with `words`, and neither shows the password nor blames a rival.
 async fn assert_refused(builder: PostgresStoreBuilder, words: &str) {
     let store = builder.build().unwrap();
     let error = store.acquire("scale-in").await.unwrap_err();
@@ -273,8 +272,6 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     assert_eq!(holder.list().await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
-/// Asserts that a write fails with `advice`: as a configuration error for a new store, and as a transient one
-/// for `holder`.
 async fn assert_failure_is_transient_only_for(holder: &PostgresStore, server: &Postgres, advice: &str) {
     let error = server.store("north").acquire("another").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{error:?}");

@@ -105,7 +105,6 @@ impl Postgres {
         self.run("pg_ctl", &["stop", "-D", "data", "-m", "fast", "-t", "300"]);
     }
 
-    /// Runs a statement as the superuser in the store's database, and returns its rows.
     pub(crate) fn sql(&self, statement: &str) -> String {
         self.psql("kwscale", statement)
     }

@@ -49,7 +49,6 @@ pub(crate) struct Exchange {
     sudo: SudoDialogue,
     answers: std::vec::IntoIter<Answer>,
     next_answer: Option<Answer>,
-    /// Recent output, in which the next prompt is searched.
     recent_output: Vec<u8>,
     pub(crate) wrapper_status: Option<WrapperStatus>,
     pub(crate) end: Option<CommandEnd>,
@@ -65,7 +64,6 @@ enum Feed {
     Eof,
 }
 
-/// A command line to run, and the input to send to it.
 pub(crate) struct ExecRequest {
     pub(crate) line: String,
     pub(crate) mark: String,
@@ -78,12 +76,9 @@ pub(crate) struct ExecRequest {
     pub(crate) cap: usize,
 }
 
-/// The state of the channel after one message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ChannelState {
-    /// More messages may follow.
     Open,
-    /// The channel is closed.
     Closed,
 }
 
@@ -126,7 +121,6 @@ impl Exchange {
         })
     }
 
-    /// Returns the command's process, once the wrapper script has reported it.
     pub(crate) fn process(&self) -> Option<Process> {
         match self.wrapper_status {
             Some(WrapperStatus::Start(process)) => Some(process),
@@ -284,7 +278,6 @@ impl Exchange {
         self.recent_output.drain(..excess);
     }
 
-    /// Returns the first expected prompt that has not appeared.
     pub(crate) fn unanswered_prompt(&self) -> Option<&str> {
         self.next_answer.as_ref().map(|answer| answer.prompt.as_str())
     }
@@ -294,7 +287,6 @@ impl Exchange {
         let _ = self.feed.send(feed);
     }
 
-    /// Returns `true` if the server or sudo refused to run the command, or the password has expired.
     pub(crate) fn was_refused(&self) -> bool {
         self.server_refused || self.sudo.refusal().is_some() || self.password_expired
     }
@@ -430,7 +422,6 @@ async fn write_input(mut writer: InputPipe, mut fed: mpsc::UnboundedReceiver<Fee
     let _ = writer.shutdown().await;
 }
 
-/// The captured part of one output stream.
 #[derive(Debug)]
 pub(crate) struct Capture {
     /// Output received before the mark, from login scripts or sudo.
@@ -487,7 +478,6 @@ impl Capture {
         self.push(noise.get(at..).unwrap_or_default())
     }
 
-    /// Returns `true` if the output was truncated or has not reached EOF.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.truncated || !self.reached_eof
     }

@@ -28,7 +28,6 @@ const KILL_GRACE: Duration = Duration::from_secs(5);
 /// Cap on deadlines, so that adding one to an `Instant` cannot overflow.
 const MAX_DEADLINE: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// The exit status and raw output of a command.
 #[derive(Debug)]
 pub(crate) struct Finished {
     pub(crate) end: CommandEnd,
@@ -129,7 +128,6 @@ struct Supervisor {
     link: Link,
     host: SshHost,
     program: String,
-    /// A description of the command, for messages.
     what: String,
     deadline: Duration,
     until: Instant,
@@ -143,7 +141,6 @@ enum StopReason {
     Exited,
     Deadline,
     CallerGone,
-    /// The server or sudo refused the command, or the login's password has expired.
     Refused,
 }
 
@@ -227,7 +224,6 @@ impl Supervisor {
         ended
     }
 
-    /// Returns the command's exit status and output, or the reason why there is none.
     fn collect_result(&self, exchange: &mut Exchange) -> Result<Finished, PortError> {
         let host = self.host.endpoint();
         match (&exchange.wrapper_status, exchange.end) {
@@ -318,12 +314,10 @@ impl Supervisor {
     }
 }
 
-/// Reads until the command reports its process, or the channel is closed.
 async fn read_until_started(exchange: &mut Exchange) {
     while exchange.process().is_none() && exchange.read_message().await == ChannelState::Open {}
 }
 
-/// Reads until the channel is closed.
 async fn read_until_closed(exchange: &mut Exchange) {
     while exchange.read_message().await == ChannelState::Open {}
 }

@@ -125,7 +125,6 @@ impl SshHost {
         self
     }
 
-    /// Returns the timeout for connecting and logging in.
     pub(crate) fn time_limit(&self, limits: &SshLimits) -> Duration {
         self.connect_timeout.unwrap_or(limits.connect)
     }
@@ -147,7 +146,6 @@ impl SshHost {
         self.clone().privilege(Privilege::AsIs)
     }
 
-    /// Validates the settings of this host and of its jump hosts.
     pub(crate) fn check(&self) -> Result<(), PortError> {
         if self.is_this_machine {
             return self.check_sudo();
@@ -392,7 +390,6 @@ impl Answer {
         Self { prompt: prompt.into(), secret }
     }
 
-    /// Fails if the answer cannot be typed on a terminal.
     pub(crate) fn check_typeable(&self) -> Result<(), PortError> {
         check_secret_typeable(
             &self.secret,
@@ -476,7 +473,6 @@ impl Privilege {
         !matches!(self, Self::AsIs)
     }
 
-    /// Fails if the sudo password cannot be typed on a terminal.
     pub(crate) fn check_typeable(&self) -> Result<(), PortError> {
         self.password().map_or(Ok(()), |password| check_secret_typeable(password, "the password for sudo"))
     }

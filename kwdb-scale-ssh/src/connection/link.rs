@@ -24,7 +24,6 @@ pub(crate) const STDERR_STREAM: u32 = 1;
 
 pub(crate) type InputPipe = Pin<Box<dyn AsyncWrite + Send>>;
 
-/// The source of a host's sessions.
 pub(crate) enum Link {
     Ssh(Arc<Connection>),
     ThisMachine,

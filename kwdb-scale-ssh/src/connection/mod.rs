@@ -38,7 +38,6 @@ pub(crate) struct Connection {
     handle: Handle<Client>,
     endpoint: String,
     sessions: Arc<Semaphore>,
-    /// See [`SPARE_SESSIONS`].
     spare: Arc<Semaphore>,
     refusals: Mutex<mpsc::UnboundedReceiver<RefusalReason>>,
     retired: AtomicBool,
@@ -60,12 +59,10 @@ fn without_server_reason(error: russh::Error) -> Refusal {
     (error, String::new())
 }
 
-/// The reason why a channel could not be opened.
 #[derive(Debug)]
 pub(crate) enum OpenError {
     /// The connection is closed. No command was sent to the host.
     Gone,
-    /// The server refused.
     Refused(PortError),
 }
 
@@ -136,7 +133,6 @@ impl Connection {
         }))
     }
 
-    /// Returns `true` if the connection is open and not retired.
     pub(crate) fn is_usable(&self) -> bool {
         !self.handle.is_closed() && !self.retired.load(Ordering::Relaxed)
     }
@@ -146,7 +142,6 @@ impl Connection {
         self.retired.store(true, Ordering::Relaxed);
     }
 
-    /// Builds the error for a connection that was lost during `what`.
     pub(crate) fn lost_error(&self, what: &str) -> PortError {
         let why = self.lost.lock().ok().and_then(|lost| lost.clone());
         let why = match why {
@@ -160,7 +155,6 @@ impl Connection {
         )
     }
 
-    /// Waits for a free slot and opens a session.
     pub(crate) async fn session(self: &Arc<Self>) -> Result<Session, OpenError> {
         self.open_session_within(&self.sessions).await
     }
@@ -302,13 +296,11 @@ impl Drop for PendingChannel {
     }
 }
 
-/// The byte stream under a connection: direct TCP, or a channel of a jump host.
 pub(crate) enum Stream {
     Tcp(BufReader<QuickAckStream>),
     Through(Channel<Msg>),
 }
 
-/// Opens a TCP connection to a host that has no jump host.
 pub(crate) async fn dial(host: &SshHost) -> Result<Stream, PortError> {
     QuickAckStream::connect(&host.address, host.port, host.family)
         .await

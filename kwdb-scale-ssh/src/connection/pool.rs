@@ -28,10 +28,8 @@ const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(100);
 /// Total number of attempts. The delays between them add up to 3.1 s.
 const TURNED_AWAY_TRIES: u32 = 6;
 
-/// A connection is closed if it was not used for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The connections of a transport.
 #[derive(Debug)]
 pub(crate) struct Pool {
     limits: SshLimits,
@@ -101,7 +99,6 @@ impl Pool {
         self.handshakes.acquire().await.map_err(|_| config_error("the transport is closed"))
     }
 
-    /// Returns the place that holds the host's connection, and creates it on first use.
     fn slot(&self, host: &SshHost) -> Arc<Slot> {
         let key = host.connection_key();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);

@@ -18,7 +18,6 @@ impl Running {
         self.leftover_hosts.subscribe()
     }
 
-    /// Records that a cancelled command may still be running on `host`.
     pub(crate) fn record_leftover_on(&self, host: String) {
         self.leftover_hosts.send_modify(|hosts| {
             hosts.insert(host);

@@ -24,10 +24,8 @@ const BUFFER: usize = 32 << 10;
 /// Time that an address gets before the next one is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Number of initial bytes from the server that are recorded.
 const RECORDED_BYTES: usize = 256;
 
-/// The first bytes that a server sent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FirstBytes(Arc<Mutex<Vec<u8>>>);
 
@@ -44,7 +42,6 @@ pub(crate) struct RecordingStream<S> {
     first_bytes: FirstBytes,
     left_to_record: usize,
     time_limit: Duration,
-    /// The timer of the currently blocked write.
     write_timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -53,7 +50,6 @@ impl<S> RecordingStream<S> {
         Self { stream, first_bytes, left_to_record: RECORDED_BYTES, time_limit, write_timer: None }
     }
 
-    /// Passes on the result of a write, or fails if writing has been blocked for too long.
     fn enforce_write_timeout<T>(
         &mut self,
         written: Poll<io::Result<T>>,

@@ -89,7 +89,6 @@ impl HostCheck {
         first.into_iter().chain(others).collect()
     }
 
-    /// Returns `true` if a CA is known for the host, so that asking for a certificate is useful.
     pub(crate) fn has_known_ca(&self) -> bool {
         self.known.authorities().next().is_some()
     }
@@ -181,7 +180,6 @@ impl HostCheck {
         ))
     }
 
-    /// Describes what makes a certificate invalid for this host, if anything.
     fn certificate_fault(&self, certificate: &Certificate) -> Option<String> {
         let authority = certificate.signature_key();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map(|d| d.as_secs()).unwrap_or_default();
@@ -236,7 +234,6 @@ impl HostCheck {
     }
 }
 
-/// Returns the entries for `name`, from the text or the files that the host's policy gives.
 fn read_known_hosts(host: &SshHost, name: &str) -> Result<KnownKeys, PortError> {
     if let HostKeyPolicy::Known { text } = &host.host_keys {
         let mut known = KnownKeys::default();
@@ -267,10 +264,8 @@ fn is_pinned(key: &KeyData, pins: &[String]) -> bool {
 /// Stands for the file name of [`HostKeyPolicy::Known`] in messages.
 const GIVEN_KEYS: &str = "the given known_hosts";
 
-/// Advice in the error for a revoked host key.
 const REVOKED_ADVICE: &str = "the host needs a new key before it can be used, unless that line is wrong";
 
-/// Advice in the error for an unknown host key that could only be added to `/dev/null`.
 const DEV_NULL_ADVICE: &str = "which is unknown, and the known_hosts file /dev/null cannot keep it: name a \
     real file instead (in the ssh_config, 'UserKnownHostsFile ~/.ssh/known_hosts'), compare the fingerprint \
     with the host's, and log in once with ssh to add the key";

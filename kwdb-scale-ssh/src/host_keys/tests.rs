@@ -12,7 +12,6 @@ fn random_key() -> PrivateKey {
     PrivateKey::random(&mut safe_rng(), Algorithm::Ed25519).unwrap()
 }
 
-/// Returns the public key as a host without a certificate presents it.
 fn bare_key(key: &PrivateKey) -> PublicKeyOrCertificate {
     PublicKey::new(key.public_key().key_data().clone(), "").into()
 }
@@ -21,7 +20,6 @@ fn public_text(key: &PrivateKey) -> String {
     PublicKey::new(key.public_key().key_data().clone(), "").to_openssh().unwrap()
 }
 
-/// Returns the host key check for `Node.Example.com` on port 2222.
 fn node_verifier(policy: &HostKeyPolicy) -> HostCheck {
     HostCheck::load(&SshHost::new("Node.Example.com", "root", policy.clone()).port(2222)).unwrap()
 }

@@ -84,7 +84,6 @@ fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey,
     Ok(DecryptedKey { key: Arc::new(key), text, file })
 }
 
-/// Explains why `text`, the content of `file`, gave no private key.
 fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -> PortError {
     let unusable = |why: &str| config_error(format!("the key file {} cannot be used: {why}", file.source));
     let by_agent = match &file.source {
@@ -109,7 +108,6 @@ fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -
     }
 }
 
-/// Reads the key's certificate, if one is configured. Fails if it is for another key.
 fn read_certificate(opened: &DecryptedKey) -> LoadedCertificate {
     let key = &opened.key;
     let Some(path) = &opened.file.certificate else { return Ok(None) };
@@ -120,7 +118,6 @@ fn read_certificate(opened: &DecryptedKey) -> LoadedCertificate {
     Ok(Some(certificate))
 }
 
-/// Reads an OpenSSH certificate.
 pub(crate) fn certificate(path: &Path) -> Result<Certificate, PortError> {
     let shown = path.display();
     let text = local::read_text(path)
@@ -143,7 +140,6 @@ pub(crate) fn public_key(path: &Path) -> Result<KeyData, PortError> {
     })
 }
 
-/// Returns `true` if the file holds a public key or a certificate instead of a private key.
 pub(crate) fn is_public_key_file(path: &Path) -> bool {
     local::read_text(path).is_ok_and(|text| parse_public_key(&text).is_some())
 }

@@ -27,7 +27,6 @@ use lockout::{Lockout, Offer, Purpose, Verdict};
 /// Maximum number of rounds in a keyboard-interactive login. A server may need several: password, code, new
 /// password.
 const MAX_ROUNDS: usize = 10;
-/// Maximum number of answered prompts, and of unanswered ones, that an error lists.
 const MAX_LISTED_PROMPTS: usize = 4;
 const LONGEST_PROMPT: usize = 60;
 /// Maximum number of consecutive logins that a server may require (`AuthenticationMethods`).
@@ -84,10 +83,8 @@ pub(crate) async fn log_in(
     }
 }
 
-/// The result of trying one login method.
 #[derive(Clone, Copy, Debug)]
 enum Outcome {
-    /// Logged in.
     LoggedIn,
     /// The server accepted it, but requires another login.
     NeedsAnother,
@@ -115,7 +112,6 @@ struct Attempts<'a> {
     /// Keys rejected in the current stage. Offering one again would waste one of the server's limited
     /// attempts.
     rejected_keys: Vec<KeyData>,
-    /// Certificates rejected in the current stage.
     rejected_certificates: Vec<Certificate>,
     /// The error of the first key or agent that could not be used. Another may still succeed.
     unusable: Option<PortError>,
@@ -209,7 +205,6 @@ impl Attempts<'_> {
         PortError::new(PortErrorKind::Authentication, message)
     }
 
-    /// Says what to do if the server accepted none of the logins.
     fn credentials_advice(&self) -> String {
         let has_password = self
             .host
@@ -240,17 +235,14 @@ impl Attempts<'_> {
         Outcome::Unusable
     }
 
-    /// Returns `true` if the server offers the method, or has not listed its methods yet.
     fn offers(&self, method: MethodKind) -> bool {
         self.offered.as_ref().is_none_or(|set| set.contains(&method))
     }
 
-    /// Returns `true` if the key was already accepted, or was rejected in this stage.
     fn has_offered_key(&self, key: &KeyData) -> bool {
         self.accepted_keys.contains(key) || self.rejected_keys.contains(key)
     }
 
-    /// Records the server's reply to the login attempt that `what` describes.
     async fn record_reply(
         &mut self,
         what: impl Into<String>,
@@ -282,7 +274,6 @@ impl Attempts<'_> {
         }
     }
 
-    /// Builds the error for a connection that closed during the attempt that `what` describes.
     async fn disconnect_error(&mut self, what: String) -> PortError {
         let reason = self.disconnect_reason().await;
         // The server has neither listed its login methods nor given a reason, so nothing points to a
@@ -303,7 +294,6 @@ impl Attempts<'_> {
         ))
     }
 
-    /// Returns the reason that the server gave for disconnecting, if any.
     async fn disconnect_reason(&mut self) -> Option<String> {
         // The reason is stored before the connection's task ends, so wait for the task.
         let _ = timeout(TASK_END_TIMEOUT, &mut *self.handle).await;
@@ -416,7 +406,6 @@ impl Attempts<'_> {
         result
     }
 
-    /// Runs a keyboard-interactive login until the server accepts or rejects it.
     async fn answer_prompts(&mut self, answers: &[Answer]) -> Result<Outcome, PortError> {
         let mut reply = self.handle.authenticate_keyboard_interactive_start(&self.host.user, None).await;
         let mut dialogue = Dialogue::default();
@@ -508,7 +497,6 @@ impl Attempts<'_> {
         }
     }
 
-    /// Offers the agent's identities in turn, until the server accepts one.
     async fn try_agent(
         &mut self,
         mut signer: AgentSigner,
@@ -563,8 +551,6 @@ impl Attempts<'_> {
         }
     }
 
-    /// Tries to log in with one key or certificate of the SSH agent. `hash` chooses the signature's hash for
-    /// an RSA key.
     async fn offer_identity(
         &mut self,
         identity: &AgentIdentity,
@@ -582,7 +568,6 @@ impl Attempts<'_> {
         }
     }
 
-    /// Records the server's reply to a key or certificate of the agent. `what` names the key in errors.
     async fn record_identity_reply(
         &mut self,
         what: String,

@@ -61,7 +61,6 @@ async fn operations_finish_despite_one_fault_in_any_action() {
     assert_eq!(untried, [], "each kind of call must occur in some scene");
 }
 
-/// Returns scenes that make every call between them.
 async fn scenes_covering_every_call() -> [Scene; 3] {
     [
         Scene::draining_replace_without_rebalancing().await,
@@ -70,7 +69,6 @@ async fn scenes_covering_every_call() -> [Scene; 3] {
     ]
 }
 
-/// Returns how often a run without faults makes each call.
 async fn count_calls(scene: &Scene) -> BTreeMap<Call, u32> {
     let mut clean = scene.new_trial();
     clean.assert_runs_to_done("without faults").await;
@@ -144,8 +142,6 @@ async fn replace_survives_a_failed_or_delayed_read() {
     }
 }
 
-/// From some call on, a method always fails. The operation stops by itself, and a resume without faults
-/// finishes it.
 #[tokio::test]
 #[ignore = "slow"]
 async fn operation_stops_when_a_port_keeps_failing_and_can_be_resumed() {
@@ -205,7 +201,6 @@ async fn host_is_not_inspected_again_once_members_list_its_node() {
     assert_eq!(with_short_wait, with_long_wait);
 }
 
-/// A stop call that never returns is abandoned at its deadline, and a resume finishes.
 #[tokio::test(start_paused = true)]
 async fn hanging_stop_call_times_out_and_a_resume_finishes() {
     let scene = Scene::remove_one_of_five().await;

@@ -90,7 +90,6 @@ async fn interrupted_installation_is_rolled_back_by_an_undo() {
 const UNCHANGED: &str = "the certificates of host n5 are unchanged";
 const MAYBE_REPLACED: &str = "the certificates of host n5 may have been replaced; an undo restores them";
 
-/// Runs the scale-out until it stops because the `failing` attempts to install certificates return an error.
 async fn run_with_failing_installation(mut trial: Trial, failing: Which, kind: PortErrorKind) -> Stopped {
     let fault = (Call::InstallCertificates, failing, Fault::Fail(kind));
     let end = trial.run_with_faults(&TestJournal::default(), &[fault]).await.unwrap();
@@ -150,7 +149,6 @@ async fn interrupted_installation_reports_that_certificates_may_have_been_replac
     }
 }
 
-/// Makes the next installation on the new host stop halfway, and leave temporary files.
 fn interrupt_next_installation(world: &World) {
     world.cut_certificates(&HostName::new("n5"));
 }
@@ -322,7 +320,6 @@ fn certification_of(host: &HostName, tag: &str) -> Certification {
     }
 }
 
-/// Asserts that exactly `files` are left, for a reason that contains `part_of_reason`.
 #[track_caller]
 fn assert_files_left_because(remains: &Remains, files: &[&str], part_of_reason: &str) {
     let Remains::Left { what, why } = remains else { panic!("{remains:?}") };

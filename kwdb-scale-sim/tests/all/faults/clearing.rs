@@ -8,7 +8,6 @@ use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
 
 use super::scene::{Crash, Scene, TestJournal};
 
-/// Falsifies a reply, so that no node is marked any more.
 fn show_recommission(_: &Query, answer: &mut Answer) {
     let Rows::Liveness(rows) = &mut answer.rows else { return };
     for row in rows {
@@ -16,7 +15,6 @@ fn show_recommission(_: &Query, answer: &mut Answer) {
     }
 }
 
-/// Falsifies a reply, so that a live node has the address of the host that is to be cleared.
 fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
     let Rows::Nodes(rows) = &mut answer.rows else { return };
     let member = rows.first().unwrap().clone();

@@ -87,7 +87,6 @@ pub(crate) async fn run_to_crash(trial: &mut Trial, journal: &TestJournal, case:
     assert_eq!(stopped.reason, StopReason::Journal, "{case}");
 }
 
-/// Returns every point of a crash, from just after the record `first` to just after `last`.
 pub(crate) fn crash_points_after(first: usize, last: usize) -> impl Iterator<Item = (usize, Crash)> {
     (first..=last).flat_map(|n| [(n, Crash::Before), (n, Crash::After)]).skip(1)
 }

@@ -31,7 +31,6 @@ fn stop_reason(end: &End) -> Option<StopReason> {
     }
 }
 
-/// Returns an event that kills the node.
 fn kill_node(node: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
     move |cluster| {
         cluster.kill_node(&address(node));
@@ -171,7 +170,6 @@ fn start_new_node_on_host_5() -> impl FnOnce(&mut Cluster) + Send + 'static {
     }
 }
 
-/// Runs the operation, and resumes it if it stops.
 async fn assert_finishes_safely(trial: &mut Trial, case: &str) {
     let journal = TestJournal::default();
     let mut end = trial.run(&journal).await.unwrap();
@@ -229,7 +227,6 @@ async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
     trial.assert_done(&end, "thawed");
 }
 
-/// Returns an event that forbids replicas of `targets` on node 3, which is in the region NODE3.
 fn ban_from_node_3(targets: [ZoneTarget; 2]) -> impl FnOnce(&mut Cluster) + Send + 'static {
     move |cluster| {
         let same_replica_count = None;

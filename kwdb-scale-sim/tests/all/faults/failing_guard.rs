@@ -24,8 +24,8 @@ const CALLS_PER_ATTEMPT: u32 = 4;
 /// The first three records are: begun, admitted, and the intent to mark.
 const MARK_INTENT: usize = 3;
 
-/// Returns a removal of node 5 of five, in which node 3 is down for `outage` from the mark on. The guard must
-/// then recommission node 5, or KWDB would drop live replicas.
+/// Node 3 is down for `outage` from the mark on. The guard must then recommission node 5, or KWDB would drop
+/// live replicas.
 async fn scale_in_with_member_down(outage: Duration) -> Trial {
     let mut trial = Scene::scale_in_during_outage(outage).await.new_trial();
     trial.plan.policy.stall_after = SignedDuration::from_mins(STALL_MINUTES);

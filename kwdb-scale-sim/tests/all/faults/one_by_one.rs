@@ -20,7 +20,6 @@ fn one_by_one(nodes: &[u32], hosts: &[u16]) -> Goal {
     Goal::ReplaceOneByOne { nodes: node_refs(nodes), hosts: host_names(hosts) }
 }
 
-/// Creates a cluster of `nodes` nodes, and spare hosts with these numbers.
 fn cluster_with_spares(nodes: u16, spares: &[u16]) -> World {
     let world = cluster_of(nodes);
     for &n in spares {
@@ -34,7 +33,6 @@ async fn replacing_all_of_three() -> Scene {
     Scene::new(&cluster_with_spares(3, &spares), one_by_one(&[1, 2, 3], &spares), Options::default()).await
 }
 
-/// Returns the order of the plan's joins and stops.
 fn joins_and_stops(plan: &Plan) -> Vec<String> {
     let name = |step: &Step| match step {
         Step::Join { host, .. } => Some(format!("join {host}")),
@@ -91,7 +89,6 @@ async fn replaces_all_three_nodes_with_at_most_four_running() {
     }
 }
 
-/// With a batch of two, two hosts join and then two nodes leave.
 #[tokio::test]
 #[ignore = "slow"]
 async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {

@@ -16,7 +16,6 @@ use crate::model_support::{set_replication_factor, table_with_ranges};
 
 const TIME_TO_BECOME_LIVE: Duration = Duration::from_secs(30);
 
-/// Plans and runs an operation on a copy of the world, and checks its end state.
 async fn assert_reaches_goal(world: &World, operation: Goal, options: Options) -> Trial {
     let scene = Scene::new(world, operation, options).await;
     let mut trial = scene.new_trial();

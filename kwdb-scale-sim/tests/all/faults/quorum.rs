@@ -45,7 +45,6 @@ fn live_and_total_voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
     ranges.iter().map(|r| (r.range_id, (count(r), r.replicas.len()))).collect()
 }
 
-/// Returns the ranges that currently have five replicas.
 fn ranges_with_five_replicas(world: &World) -> BTreeSet<RangeId> {
     live_and_total_voters(world)
         .into_iter()
@@ -262,8 +261,6 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     }
 }
 
-/// If the dead member does not return, the operation recommissions the leaving node and eventually stops. It
-/// can be resumed.
 #[tokio::test]
 #[ignore = "slow"]
 async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
@@ -318,7 +315,6 @@ async fn dead_leaving_node_is_not_recommissioned() {
 type Request = fn(&Canceller);
 const STOP: Request = |canceller| canceller.cancel(Cancel::Leave);
 
-/// Runs until node 5 is marked, and then makes each request in turn.
 async fn cancel_after_mark(scene: &Scene, queue: Queue, requests: &[Request]) -> (Trial, TestJournal, End) {
     let trial = scene.new_trial();
     let journal = TestJournal::default();

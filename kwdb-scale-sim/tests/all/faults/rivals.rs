@@ -39,7 +39,6 @@ struct Operator {
     journal: TestJournal,
     /// `None` while the user's process is dead.
     operation: Option<Operation>,
-    /// The time until which the operation waits.
     until: jiff::Timestamp,
     end: Option<End>,
 }
@@ -75,7 +74,6 @@ impl Operator {
             .any(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. }))
     }
 
-    /// Advances the operation by one step, unless it is killed, has ended or still waits.
     async fn step_if_due(&mut self, world: &World) {
         let Some(operation) = &mut self.operation else { return };
         if self.end.is_some() || self.until > world.now() {
@@ -90,14 +88,12 @@ impl Operator {
     }
 }
 
-/// Plans two scale-ins before either begins, and then begins both.
 async fn begin_two_scale_ins(world: &World, first: &[u32], second: &[u32]) -> [Operator; 2] {
     let first = plan_of(world, scale_in(first)).await;
     let second = plan_of(world, scale_in(second)).await;
     [Operator::begin(world, &first).await, Operator::begin(world, &second).await]
 }
 
-/// Advances both operations in turn, until both have ended or `limit` has passed.
 async fn run_both(world: &World, operators: &mut [Operator; 2], limit: Duration) {
     let last = world.now() + limit;
     while world.now() < last {
@@ -217,7 +213,6 @@ async fn node_in_both_concurrent_scale_ins_is_still_removed() {
     }
 }
 
-/// Makes another user mark node 6, `delay` seconds after node 5 is marked.
 fn mark_node_6_after_node_5(world: &World, delay: i64) {
     let marked_at = std::sync::Mutex::new(None);
     let is_due = move |cluster: &kwdb_scale_sim::model::Cluster| {

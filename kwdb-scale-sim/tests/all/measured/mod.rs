@@ -60,7 +60,6 @@ fn settled_cluster(seed: u64, timings: Timings, nodes: u32, table_ranges: u32) -
     cluster
 }
 
-/// Returns a copy of the cluster with all nodes restarted, as at the beginning of a measured run.
 fn restarted_copy(cluster: &Cluster, nodes: u32) -> Cluster {
     let mut cluster = cluster.clone();
     for n in 1..=nodes {
@@ -121,7 +120,6 @@ fn mean_costs(in_turn: &Removal, together: &Removal, timings: &Timings) -> [Cost
     means
 }
 
-/// Asserts that the two values differ by a factor of at most 1.5.
 #[track_caller]
 fn assert_near(what: &str, simulated: f64, measured: f64) {
     println!("{what}: {simulated:.1}, measured {measured:.1}");
@@ -137,7 +135,6 @@ fn assert_cost_near(what: &str, cost: Cost, run: &Removal) {
     assert_near(&format!("{what}, seconds"), cost.seconds, run.seconds);
 }
 
-/// Returns the percentage of moves saved by removing the nodes together instead of in sequence.
 fn percent_saved(together: f64, in_turn: f64) -> f64 {
     (1.0 - together / in_turn) * 100.0
 }
@@ -185,7 +182,6 @@ fn removing_three_of_six_nodes_matches_measurements() {
     assert_near("moves saved, %", percent_saved(together.moves, in_turn.moves), measured);
 }
 
-/// Returns a cluster in the state in which the measured `run` began.
 fn cluster_before(run: &Removal, seed: u64) -> Cluster {
     restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes)
 }
@@ -297,7 +293,6 @@ fn removal_with_enqueued_ranges_matches_measurements() {
     assert_near("all ranges enqueued, seconds", mean_seconds, SECONDS_TO_EMPTY_IF_ENQUEUED);
 }
 
-/// Returns `true` if no node's replica count differs from the mean by more than the fraction `tolerance`.
 fn is_balanced(cluster: &Cluster, nodes: &[u32], tolerance: f64) -> bool {
     let mean = replicas_on(cluster, nodes) as f64 / nodes.len() as f64;
     nodes.iter().all(|node| (replicas_on(cluster, &[*node]) as f64 - mean).abs() <= mean * tolerance)

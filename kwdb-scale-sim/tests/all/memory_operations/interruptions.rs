@@ -89,7 +89,6 @@ async fn scale_in_finishes_although_one_gateway_hangs() {
     }
 }
 
-/// After a crash at any journal record, a resume finishes the operation.
 #[tokio::test]
 async fn resume_after_a_crash_at_any_record() {
     let initial_world = settled_cluster(4);

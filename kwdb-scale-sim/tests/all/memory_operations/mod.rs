@@ -61,7 +61,6 @@ fn expect_stopped(end: End) -> Stopped {
     }
 }
 
-/// Creates a settled cluster of `nodes` nodes with a table of 40 ranges.
 fn settled_cluster(nodes: u16) -> World {
     let world = World::started(nodes);
     world.cluster().create_table(table_with_ranges(40)).unwrap();

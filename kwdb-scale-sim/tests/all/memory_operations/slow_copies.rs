@@ -15,7 +15,6 @@ use kwdb_scale_sim::model::{TableSpec, ZoneTarget};
 use super::{expect_stopped, run_to_done, scale_in, scale_out, try_plan};
 use crate::model_support::{allow_time_series_copies_to, fail_time_series_copies_to, set_replication_factor};
 
-/// Five nodes and a table whose ranges take `seconds` each to copy.
 fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
     let world = World::started(5);
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;

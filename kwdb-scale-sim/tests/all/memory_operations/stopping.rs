@@ -119,7 +119,6 @@ async fn node_is_not_stopped_on_a_wrong_count_while_a_member_is_frozen() {
     assert!(world.cluster().listening(&address(4)), "{end:?}");
 }
 
-/// Records the gateways of status calls and counts the marks.
 #[derive(Debug)]
 struct RecordingControl {
     inner: Arc<dyn DecommissionControl>,
@@ -165,7 +164,6 @@ impl DecommissionControl for RecordingControl {
     }
 }
 
-/// Runs a scale-in of node 4. Asserts that it marks once, asks nodes 1 and 2, and empties the node.
 async fn empty_node_4_asking_nodes_1_and_2(world: &World, miscounting_gateway: Option<NodeId>) -> End {
     let ports = world.ports();
     let control = Arc::new(RecordingControl {

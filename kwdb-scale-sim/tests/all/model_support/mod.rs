@@ -21,12 +21,10 @@ pub(crate) fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// Returns the start command of the n-th node, with these nodes in its `--join` list.
 pub(crate) fn start_joining(n: u32, join: &[u32]) -> NodeStart {
     NodeStart::new(address(n), join.iter().map(|n| address(*n)).collect())
 }
 
-/// Starts a node and lets it join.
 pub(crate) fn join_node(cluster: &mut Cluster, start: NodeStart) -> NodeId {
     let at = start.address.clone();
     cluster.start_node(start).unwrap();
@@ -53,7 +51,6 @@ pub(crate) fn settled_cluster(nodes: u32) -> Cluster {
     settled_cluster_with(Config::default(), StartMode::MultiReplica, nodes)
 }
 
-/// Returns the relational table `app.kv`.
 pub(crate) fn table_with_ranges(ranges: u32) -> TableSpec {
     TableSpec::new("app", "kv", ranges)
 }
@@ -107,12 +104,10 @@ pub(crate) fn advance_until(
     None
 }
 
-/// Advances time until the node has no replicas. Returns `false` if it still has some after `limit`.
 pub(crate) fn empties_within(cluster: &mut Cluster, node: NodeId, limit: Duration) -> bool {
     advance_until(cluster, limit, |cluster| cluster.replica_count(node) == 0).is_some()
 }
 
-/// Returns the ranges as node `via` reports them.
 pub(crate) fn ranges_via(cluster: &Cluster, via: u32) -> Vec<RangeRow> {
     let Rows::Ranges(rows) = cluster.rows(&address(via), &Query::Ranges).unwrap().rows else { panic!() };
     rows

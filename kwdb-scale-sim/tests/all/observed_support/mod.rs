@@ -22,7 +22,6 @@ pub(crate) fn uncovered() -> Vec<(&'static str, &'static str)> {
     lines.filter(|line| !line.starts_with('#')).map(|line| line.split_once("  ").unwrap()).collect()
 }
 
-/// Returns the supported recordings whose names begin with `start`.
 pub(crate) fn covered(start: &str) -> Vec<&'static str> {
     let uncovered = BTreeMap::from_iter(uncovered());
     INDEX.lines().filter(|name| name.starts_with(start) && !uncovered.contains_key(name)).collect()
@@ -184,7 +183,6 @@ impl Replay {
         }
     }
 
-    /// Runs a command that was not recorded.
     pub(crate) fn run_unrecorded(&mut self, line: &str) {
         let env = self.env.clone();
         let (_, stderr, exit) = self.run(&argv(line), &env, Duration::from_secs(60));
@@ -215,7 +213,6 @@ impl Replay {
         }
     }
 
-    /// Runs a recorded command at its time and compares.
     pub(crate) fn check(&mut self, name: &str) {
         let recording = read_recording(name);
         self.advance_to(recording.began + self.lag);
@@ -261,7 +258,6 @@ impl Replay {
         self.checked.insert(name.to_owned());
     }
 
-    /// Records each difference between a command's masked results and the recorded ones.
     fn compare(&mut self, name: &str, recording: &Recording, stdout: &str, stderr: &str, exit: Option<i32>) {
         // A decommission that waits prints its table again and again, and how often differs between runs.
         let waits =
@@ -289,7 +285,6 @@ impl Replay {
         self.checked.insert(name.to_owned());
     }
 
-    /// Asserts that nothing differed, and returns the names of the recordings that were checked.
     pub(crate) fn done(self) -> BTreeSet<String> {
         assert!(
             self.differences.is_empty(),

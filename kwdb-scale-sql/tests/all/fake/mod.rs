@@ -67,19 +67,16 @@ impl Fake {
         panic!("never heard '{line}' but {:?}", self.heard());
     }
 
-    /// Waits until the client has closed a connection.
     pub async fn wait_for_disconnect(&self) {
         self.wait_for("end").await;
     }
 }
 
-/// Returns an address on which nothing listens.
 pub async fn closed_port() -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     Address::new(listener.local_addr().unwrap().to_string())
 }
 
-/// The server's side of a connection.
 pub struct Talk<S> {
     pub stream: S,
     heard: Heard,
@@ -159,14 +156,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         Ok(parameters)
     }
 
-    /// Reads `SET statement_timeout` and acknowledges it.
     pub async fn set(&mut self) -> std::io::Result<()> {
         let set = self.message().await?;
         assert!(set.is_some_and(|(_, text)| text.starts_with("SET statement_timeout = ")));
         self.send(&done("SET")).await
     }
 
-    /// Answers every query from `rows` until the client disconnects.
     pub async fn serve(&mut self, rows: impl Fn(&Query) -> Rows) -> std::io::Result<()> {
         while let Some((tag, text)) = self.message().await? {
             // The client ends its session.
@@ -178,7 +173,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         Ok(())
     }
 
-    /// Answers one statement.
     pub async fn answer(&mut self, text: &str, rows: &impl Fn(&Query) -> Rows) -> std::io::Result<()> {
         let bytes = match statement::query_of(text) {
             Some(query) => table(&query, &rows(&query)),
@@ -188,7 +182,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
     }
 }
 
-/// Encodes one protocol message.
 pub fn message(tag: char, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![tag as u8];
     bytes.extend(u32::try_from(body.len() + 4).unwrap().to_be_bytes());
@@ -215,7 +208,6 @@ pub fn done(tag: &str) -> Vec<u8> {
     bytes
 }
 
-/// Encodes the rows of a query as a server's response.
 pub fn table(query: &Query, rows: &Rows) -> Vec<u8> {
     let now = "2026-11-23T13:44:29.277952469Z".parse().unwrap();
     let (columns, rows) = statement::encode(query, rows, now);

@@ -10,7 +10,6 @@ use kwdb_scale_sql::SqlSource;
 use super::{canned_rows, healthy_node, source};
 use crate::fake::{self, Fake, Talk, cells, error, failure, table};
 
-/// Starts a healthy node that adds the user, database and application name of a login to what it has heard.
 async fn node_that_notes_login_parameters() -> Fake {
     Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
@@ -170,7 +169,6 @@ async fn leaseholders_of_all_ranges_are_fetched_even_if_extra_connections_are_re
     assert!(node.connections() > MAX_CONNECTIONS, "the node must have refused some");
 }
 
-/// Starts a node that answers no query on its first connection, and every query on later ones.
 async fn node_that_hangs_once() -> Fake {
     Fake::start(|number, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);

@@ -12,7 +12,6 @@ use tokio::io::AsyncReadExt;
 use super::{node_that_rejects_logins, source};
 use crate::fake::{self, Fake, Talk, cells, closed_port, failure};
 
-/// Returns a source with short timeouts, for nodes that do not respond.
 fn source_with_short_timeouts(seed: &Address) -> SqlSource {
     SqlSource::builder([seed.clone()])
         .connect_timeout(Duration::from_millis(300))

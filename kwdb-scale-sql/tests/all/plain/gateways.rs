@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::{healthy_node, node_that_rejects_logins, source};
 use crate::fake::{Fake, closed_port};
 
-/// Starts a node that accepts connections and never responds.
 async fn silent_node() -> Fake {
     Fake::start(|_, stream, _| async move {
         tokio::time::sleep(Duration::from_secs(60)).await;

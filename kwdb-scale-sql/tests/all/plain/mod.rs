@@ -15,7 +15,6 @@ fn source(seed: &Address) -> SqlSource {
     SqlSource::builder([seed.clone()]).build().unwrap()
 }
 
-/// Returns the rows with which the fake nodes answer a query.
 fn canned_rows(query: &Query) -> Rows {
     match query {
         Query::Cluster => Rows::Cluster(ClusterRow {

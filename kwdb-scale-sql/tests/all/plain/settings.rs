@@ -7,7 +7,6 @@ use kwdb_scale_core::statement;
 use super::{canned_rows, source};
 use crate::fake::{self, Fake, Talk, cells, failure};
 
-/// Starts a node that accepts every setting except those named `unknown.*`.
 async fn node_with_settings() -> Fake {
     Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);

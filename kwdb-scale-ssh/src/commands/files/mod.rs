@@ -67,7 +67,6 @@ pub(crate) async fn put(
     put_result(&finished, host, path)
 }
 
-/// Interprets the word that `put.sh` printed.
 fn put_result(finished: &Finished, host: &SshHost, path: &str) -> Result<(), PortError> {
     let failed = |kind, why: &str| {
         Err(PortError::new(kind, format!("'{path}' was not written on '{}': {why}", host.endpoint())))
@@ -176,7 +175,6 @@ fn is_permission_error(message: &str) -> bool {
     ["ermission denied", "not permitted", "ead-only"].iter().any(|part| message.contains(part))
 }
 
-/// Returns the first line that the script wrote to standard error.
 fn first_error_line(finished: &Finished) -> String {
     let text = String::from_utf8_lossy(&finished.outputs.err);
     let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("no reason given");

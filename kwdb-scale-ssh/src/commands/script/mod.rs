@@ -20,7 +20,6 @@ use crate::error::config_error;
 const LONGEST_LINE: usize = (128 << 10) - 1;
 /// The `$0` of the wrapper scripts.
 const WRAPPER_NAME: &str = "kwdb-scale";
-/// Prefix of every mark.
 const MARK: &str = "kwdb-scale-";
 /// Upper bound on the rest of a start line after the mark: `start`, the process id and the group id.
 const START_LENGTH: usize = 40;
@@ -105,7 +104,6 @@ pub(crate) fn mark() -> String {
     format!("{MARK}{:016x}{:016x}", word(), word())
 }
 
-/// The source of a command's standard input.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Input {
     /// No input. The watcher reads the session's input instead.
@@ -290,7 +288,6 @@ fn check_variable_name(name: &str) -> Result<(), PortError> {
     Ok(())
 }
 
-/// Returns the part of the wrapper that checks that the program exists.
 fn program_check(env: &BTreeMap<String, String>) -> String {
     let path = env.get("PATH").map_or("$PATH".into(), |path| quote::quote(path));
     PROGRAM.replacen("PATH", &path, 1)
@@ -319,7 +316,6 @@ fn login_shell_line(
     Ok(line)
 }
 
-/// Returns the password prompt to give to sudo.
 pub(crate) fn prompt(mark: &str) -> String {
     format!("{mark}-password:")
 }
@@ -329,7 +325,6 @@ pub(crate) fn without_prompt(line: &str, mark: &str) -> String {
     line.replacen(&quote::line(["-S", "-p", &prompt(mark)]), "-n", 1)
 }
 
-/// A started command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Process {
     pub(crate) pid: u32,

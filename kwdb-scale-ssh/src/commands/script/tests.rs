@@ -29,7 +29,6 @@ fn installed(shell: &'static str) -> Option<PathBuf> {
     found
 }
 
-/// Returns the installed POSIX shells, which always include `sh`.
 fn shells() -> impl Iterator<Item = &'static str> {
     sweep(["sh", "dash", "bash", "zsh", "ksh"]).filter(|shell| installed(shell).is_some())
 }
@@ -49,7 +48,6 @@ fn words(argv: &[&str]) -> Vec<String> {
     argv.iter().map(|&word| word.to_owned()).collect()
 }
 
-/// Returns the line that runs `argv` in the wrapper script, without input or a watcher.
 fn try_wrap(
     privilege: &Privilege,
     argv: &[String],
@@ -58,12 +56,10 @@ fn try_wrap(
     run("MARK", privilege, argv, env, Input::Empty, Backstop::ExitsOnDisconnect).map(|(line, _)| line)
 }
 
-/// Returns the line that runs `argv` in the wrapper script, without sudo, input or a watcher.
 fn wrapped_line(argv: &[&str]) -> String {
     try_wrap(&Privilege::AsIs, &words(argv), &BTreeMap::new()).unwrap()
 }
 
-/// Splits the output into the wrapper's status and the command's stdout and stderr.
 fn split_output(output: &Output) -> (WrapperStatus, String, String) {
     let (status, at) = find_status(&output.stdout, "MARK").expect("the mark");
     let err = find_stderr_mark(&output.stderr, "MARK").unwrap_or(0);
@@ -102,7 +98,6 @@ fn output_of_the_login_is_separated_from_that_of_the_command() {
     }
 }
 
-/// Returns the line that runs `argv` in the wrapper script, with a watcher but without sudo or input.
 fn watched_line(argv: &[&str], env: &BTreeMap<String, String>, deadline: Duration) -> String {
     let backstop = Backstop::Watcher(deadline);
     let (line, watcher_awaits_eof) =
@@ -332,13 +327,11 @@ fn expect_output_in_login(shell: &str, line: &str) -> String {
     out
 }
 
-/// Runs `argv` with the variables `env`, and returns its output.
 fn output_of_command(shell: &str, select_sh: &str, argv: &[&str], env: &BTreeMap<String, String>) -> String {
     let line = watched_line(argv, env, DISTANT_DEADLINE);
     expect_output_in_login(shell, &format!("{select_sh}{line}"))
 }
 
-/// Runs `argv` as a detached command with the variables `env`, and returns its output.
 fn output_of_detached(shell: &str, select_sh: &str, argv: &[&str], env: &BTreeMap<String, String>) -> String {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("out");
@@ -591,7 +584,6 @@ fn a_start_line_with_group_0_is_valid() {
 proptest! {
     #![proptest_config(property::config(64))]
 
-    /// Every argument passes unchanged through the login shell and the wrapper.
     #[test]
     fn arguments_reach_the_command_unchanged(args in prop::collection::vec("[^\0]{0,40}|[ -~\n\t'\"\\\\$`!*?~]{0,40}", 0..6)) {
         // Without any argument, `printf` would print an empty one. "first" prevents that.

@@ -20,7 +20,6 @@ const LONGEST_PATTERN: usize = 1022;
 /// Length of an HMAC-SHA1. OpenSSH requires the same length for the salt.
 const HASH_BYTES: usize = 20;
 
-/// The file and line of an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Place {
     pub(crate) file: Arc<Path>,
@@ -36,11 +35,8 @@ impl fmt::Display for Place {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Marker {
-    /// An ordinary key.
     None,
-    /// `@cert-authority`
     CertAuthority,
-    /// `@revoked`
     Revoked,
 }
 
@@ -52,7 +48,6 @@ pub(crate) struct Entry {
     pub(crate) key: HostKey,
 }
 
-/// The key of an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct HostKey {
     /// The key, or the key inside the certificate.
@@ -79,7 +74,6 @@ impl HostKey {
     }
 }
 
-/// The known_hosts entries for one host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownKeys {
     pub(crate) entries: Vec<Entry>,
@@ -88,14 +82,11 @@ pub(crate) struct KnownKeys {
     pub(crate) unreadable: Option<Place>,
 }
 
-/// The verdict on a key that a host presented.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum KeyStatus {
-    /// It is one of the host's keys.
     Trusted,
     /// The files have only other keys for the host. This is the location of the first.
     Changed(Place),
-    /// It is revoked.
     Revoked(Place),
     /// The files have no key of the host.
     Unknown,
@@ -159,7 +150,6 @@ impl KnownKeys {
         }
     }
 
-    /// Returns the entries that are neither a CA nor a revocation.
     fn unmarked_entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().filter(|entry| entry.marker == Marker::None)
     }
@@ -169,7 +159,6 @@ impl KnownKeys {
         self.entries.iter().find(|e| e.marker == Marker::Revoked && &e.key.data == key).map(|e| &e.place)
     }
 
-    /// Returns `true` if `key` is a CA for this host.
     pub(crate) fn is_authority(&self, key: &KeyData) -> bool {
         self.authorities().any(|known| known == key)
     }
@@ -266,7 +255,6 @@ fn split_marker(line: &str) -> Option<(Marker, &str)> {
     Some((marker, rest.trim_start_matches(BLANKS)))
 }
 
-/// Returns `true` if the hosts field of a line applies to `name`.
 fn matches(hosts: &str, name: &str) -> bool {
     if hosts.starts_with('|') { matches_hash(hosts, name) } else { matches_patterns(hosts, name) }
 }

@@ -24,7 +24,6 @@ fn entries_for(text: &str, name: &str) -> KnownKeys {
     known
 }
 
-/// Returns the verdict of the known_hosts file `text` on the key that the host `name` has presented.
 fn verdict_on(text: &str, name: &str, presented: &str) -> KeyStatus {
     entries_for(text, name).verdict_on(&key(presented))
 }
@@ -227,12 +226,10 @@ fn a_pattern_with_many_wildcards_is_matched_quickly() {
     assert!(!matches_glob(pattern.as_bytes(), too_short_to_match.as_bytes()));
 }
 
-/// Returns the numbers and markers of the lines that this crate finds.
 fn found_by_us(text: &str, name: &str) -> Vec<(usize, Marker)> {
     entries_for(text, name).entries.iter().map(|entry| (entry.place.line, entry.marker)).collect()
 }
 
-/// Returns the numbers and markers of the lines that `ssh-keygen -F` finds.
 fn found_by_ssh_keygen(file: &Path, name: &str) -> Vec<(usize, Marker)> {
     let output = Command::new("ssh-keygen").arg("-F").arg(name).arg("-f").arg(file).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();

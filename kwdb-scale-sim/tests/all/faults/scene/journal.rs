@@ -8,7 +8,6 @@ use kwdb_scale_core::execute::{Act, Cancel, Canceller, JournalRecord, Record};
 use kwdb_scale_core::ports::{Clock, Journal, PortError, PortErrorKind};
 use kwdb_scale_sim::memory::MemJournal;
 
-/// The position of a crash relative to a journal record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Crash {
     /// The record is not written. For an outcome, this means that the action happened but is not recorded.
@@ -18,7 +17,6 @@ pub(crate) enum Crash {
     After,
 }
 
-/// The journal record or the sleep at which the caller cancels.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Moment {
     Record(usize),
@@ -69,7 +67,6 @@ impl TestJournal {
         self
     }
 
-    /// Returns a journal with the same records, and no crash or cancel scheduled.
     pub(crate) fn reopened(&self) -> Self {
         Self { records: self.records.clone(), ..Self::default() }
     }
@@ -78,7 +75,6 @@ impl TestJournal {
         self.records.records().await.unwrap().into_iter().map(|r| r.record).collect()
     }
 
-    /// Returns `true` if the operation has begun to stop a node.
     pub(crate) async fn has_stop_intent(&self) -> bool {
         self.all_records()
             .await
@@ -86,12 +82,10 @@ impl TestJournal {
             .any(|record| matches!(record, Record::Intent { act: Act::Stop { .. }, .. }))
     }
 
-    /// Returns `true` if the operation has begun any action.
     pub(crate) async fn has_any_intent(&self) -> bool {
         self.all_records().await.iter().any(|record| matches!(record, Record::Intent { .. }))
     }
 
-    /// Returns how often the operation has slept.
     pub(crate) fn sleeps(&self) -> usize {
         self.trigger.lock().unwrap().sleeps
     }

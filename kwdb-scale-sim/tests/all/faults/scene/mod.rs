@@ -25,14 +25,12 @@ use self::safety_monitor::SafetyMonitor;
 pub(crate) use self::safety_monitor::is_marked;
 use crate::planning::plan;
 
-/// The certificates that a new host has before the operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum OldCertificates {
     None,
     RootOnly,
 }
 
-/// A cluster, hosts, and an operation that was planned on it.
 #[derive(Clone)]
 pub(crate) struct Scene {
     cluster: Cluster,
@@ -69,7 +67,6 @@ pub(crate) fn policy() -> Policy {
     }
 }
 
-/// Creates a settled multi-replica cluster with one table.
 pub(crate) fn cluster_of(nodes: u16) -> World {
     let world = World::started(nodes);
     world.cluster().create_table(TableSpec::new("app", "kv", 8)).unwrap();
@@ -202,7 +199,6 @@ impl Scene {
     }
 }
 
-/// The calls into which these tests inject faults.
 pub(crate) const CALLS: [Call; 10] = [
     Call::Fetch,
     Call::SetSetting,
@@ -216,7 +212,6 @@ pub(crate) const CALLS: [Call; 10] = [
     Call::Stop,
 ];
 
-/// The certificate calls into which these tests inject faults.
 pub(crate) const CERTIFICATE_CALLS: [Call; 3] =
     [Call::Authority, Call::LookAtCertificates, Call::InstallCertificates];
 
@@ -225,7 +220,6 @@ fn assert_in_case(holds: bool, problem: &str, case: &str) {
 }
 
 impl Trial {
-    /// Kills node 3 as soon as node 5 is marked, and restarts it after `outage`.
     fn kill_member_at_mark(&self, outage: Duration) {
         let back_at = Arc::new(OnceLock::new());
         let due = back_at.clone();
@@ -259,13 +253,11 @@ impl Trial {
         self.run_with_faults(journal, &[]).await
     }
 
-    /// Runs the operation on a new journal, and asserts that it reaches its goal safely.
     pub(crate) async fn assert_runs_to_done(&mut self, case: &str) {
         let end = self.run(&TestJournal::default()).await.unwrap();
         self.assert_done(&end, case);
     }
 
-    /// Runs like `run`, with these faults injected into the ports.
     pub(crate) async fn run_with_faults(
         &mut self,
         journal: &TestJournal,
@@ -364,7 +356,6 @@ impl Trial {
         }
     }
 
-    /// Asserts that no action broke a safety rule.
     pub(crate) fn assert_no_rule_broken(&self, what: &str) {
         let violations = self.violations.lock().unwrap();
         assert!(violations.is_empty(), "{what}: {violations:#?}");
@@ -436,13 +427,11 @@ impl Trial {
         assert_in_case(setting == Some("true"), &format!("the setting is {setting:?}"), case);
     }
 
-    /// Restarts host `n`'s node on its old store.
     pub(crate) fn restart_now(&self, n: u16) {
         let restart = self.restart_event(n);
         restart(&mut self.world.cluster());
     }
 
-    /// Returns an event that restarts host `n`'s node on its old store.
     pub(crate) fn restart_event(&self, n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
         let hosts = self.world.hosts();
         let join = hosts.iter().map(|h| h.address.clone()).collect();

@@ -31,7 +31,6 @@ pub(super) struct SafetyMonitor {
 }
 
 impl SafetyMonitor {
-    /// Records `what` as a violation unless `ok` holds.
     fn require(&self, ok: bool, what: impl Into<String>) {
         if !ok {
             let at = self.world.now();
@@ -206,7 +205,6 @@ impl DecommissionControl for SafetyMonitor {
 }
 
 impl SafetyMonitor {
-    /// Checks that certificates do not change while the host's node is running.
     fn check_certificate_change(&self, what: &str, job: &CertifyHost) {
         let address = self.world.host(&job.host).unwrap().address;
         let runs = self.world.cluster().listening(&address);
