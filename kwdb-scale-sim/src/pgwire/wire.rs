@@ -51,7 +51,10 @@ impl SqlError {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reply {
     /// A result set in the text format; `None` is NULL.
-    Rows { columns: Vec<String>, rows: Vec<Vec<Option<String>>> },
+    Rows {
+        columns: Vec<String>,
+        rows: Vec<Vec<Option<String>>>,
+    },
     /// Only a command tag.
     Done(&'static str),
     Empty,

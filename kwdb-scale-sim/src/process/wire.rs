@@ -99,9 +99,16 @@ pub(crate) enum Control {
     Ranges(u32),
     Replicated,
     /// Creates or updates a SQL user.
-    User { name: String, password: Option<String>, admin: bool },
+    User {
+        name: String,
+        password: Option<String>,
+        admin: bool,
+    },
     /// Freezes the node at this address, as if its network were cut, or thaws it.
-    Freeze { address: String, frozen: bool },
+    Freeze {
+        address: String,
+        frozen: bool,
+    },
     /// Stops the lab, and with it every node.
     Down,
 }
