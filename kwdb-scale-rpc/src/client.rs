@@ -288,8 +288,8 @@ impl AdminRpc {
         // This request changes nothing, and fails if an id is unknown.
         self.fetch_statuses(via, &node_ids, deadline).await?;
         let left = end.saturating_duration_since(Instant::now());
-        let decommissioning = true;
-        self.set_decommissioning_flag(via, node_ids, decommissioning, left).await
+        self.set_decommissioning_flag(via, DecommissionRequest { node_ids, decommissioning: true }, left)
+            .await
     }
 
     /// Sets or clears the decommissioning flag, and checks that the answer shows the new value. `left` is the
@@ -297,11 +297,10 @@ impl AdminRpc {
     async fn set_decommissioning_flag(
         &self,
         via: &Address,
-        node_ids: Vec<i32>,
-        decommissioning: bool,
+        request: DecommissionRequest,
         left: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        let request = DecommissionRequest { node_ids, decommissioning };
+        let decommissioning = request.decommissioning;
         let answer = self.call(via, DECOMMISSION, &request, left).await?;
         let found = self.parse_statuses(via, &request.node_ids, answer)?;
 
@@ -467,8 +466,12 @@ impl DecommissionControl for AdminRpc {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let ids = self.wire_node_ids(&via.address, nodes)?;
-        let decommissioning = true;
-        self.set_decommissioning_flag(&via.address, ids, decommissioning, deadline.min(MAX_DEADLINE)).await
+        self.set_decommissioning_flag(
+            &via.address,
+            DecommissionRequest { node_ids: ids, decommissioning: true },
+            deadline.min(MAX_DEADLINE),
+        )
+        .await
     }
 
     async fn recommission(
@@ -482,8 +485,12 @@ impl DecommissionControl for AdminRpc {
         // before it has changed anything.
         let mut ids = self.wire_node_ids(&via.address, nodes)?;
         ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
-        let decommissioning = false;
-        self.set_decommissioning_flag(&via.address, ids, decommissioning, deadline).await
+        self.set_decommissioning_flag(
+            &via.address,
+            DecommissionRequest { node_ids: ids, decommissioning: false },
+            deadline,
+        )
+        .await
     }
 
     async fn status(

@@ -31,6 +31,12 @@ pub struct DrainProgress {
     pub description: String,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum DrainCall {
+    Progress,
+    Drain,
+}
+
 impl AdminRpc {
     /// Returns the progress of a drain without starting one. Changes nothing.
     pub async fn drain_progress(
@@ -38,8 +44,7 @@ impl AdminRpc {
         node: &Address,
         deadline: Duration,
     ) -> Result<DrainProgress, PortError> {
-        let do_drain = false;
-        self.drain_once(node, do_drain, deadline).await
+        self.drain_once(node, DrainCall::Progress, deadline).await
     }
 
     /// Drains the node at the RPC address `node`: it refuses new clients and transfers its leases. Calls
@@ -61,8 +66,7 @@ impl AdminRpc {
         progress(&before_drain);
 
         loop {
-            let do_drain = true;
-            let current = self.drain_once(node, do_drain, left()).await?;
+            let current = self.drain_once(node, DrainCall::Drain, left()).await?;
             tracing::debug!(%node, remaining = current.remaining, what = current.description, "draining");
             progress(&current);
             if current.remaining == 0 {
@@ -138,12 +142,12 @@ impl AdminRpc {
         }
     }
 
-    /// Asks `node` to drain, or only for its progress if `do_drain` is false. Within `limit`, retries while
-    /// the server is overloaded, and once if a reused connection turns out to be broken.
+    /// Within `limit`, retries while the server is overloaded, and once
+    /// if a reused connection turns out to be broken.
     pub(crate) async fn drain_once(
         &self,
         node: &Address,
-        do_drain: bool,
+        call: DrainCall,
         limit: Duration,
     ) -> Result<DrainProgress, PortError> {
         let peer = self.connector().peer(node);
@@ -154,7 +158,7 @@ impl AdminRpc {
             loop {
                 let (channel, reused) = self.channel(node).await?;
                 let left = end.saturating_duration_since(Instant::now());
-                let status = match drain_call(&channel, do_drain, left).await {
+                let status = match drain_call(&channel, call == DrainCall::Drain, left).await {
                     Ok(Some(last)) => return Ok(parse_progress(last)),
                     Ok(None) => {
                         let text = "the drain response is empty";

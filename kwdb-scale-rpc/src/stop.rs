@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::client::{AdminRpc, MAX_DEADLINE};
 use crate::connection::is_refused;
+use crate::drain::DrainCall;
 use crate::drain::DrainProgress;
 
 /// Part of a stop's deadline that is reserved for the shutdown after the drain, which takes up to 10 s. The
@@ -104,8 +105,7 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
     /// Each call sleeps for `server.shutdown.drain_wait`. Meanwhile the node's own jobs start new work, so
     /// further calls may never report that nothing remains.
     async fn drain_empty(&self, node: &StopNode, limit: Duration) -> Result<(), PortError> {
-        let do_drain = true;
-        let progress = self.rpc.drain_once(&node.address, do_drain, limit).await?;
+        let progress = self.rpc.drain_once(&node.address, DrainCall::Drain, limit).await?;
         self.report_progress(node, &progress);
         Ok(())
     }

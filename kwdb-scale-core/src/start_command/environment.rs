@@ -80,6 +80,12 @@ pub(crate) fn is_in_shell(words: &[String]) -> bool {
 #[derive(Default)]
 pub(crate) struct Environment(BTreeMap<String, String>);
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Syntax {
+    Systemd,
+    Shell,
+}
+
 impl Environment {
     pub(crate) fn from_file(text: &str) -> Self {
         let mut environment = Self::default();
@@ -144,13 +150,13 @@ impl Environment {
             return vec![word];
         }
         if in_shell {
-            return self.substitute(&word, in_shell).split_whitespace().map(str::to_owned).collect();
+            return self.substitute(&word, Syntax::Shell).split_whitespace().map(str::to_owned).collect();
         }
 
         // systemd splits a value into words only if `$NAME` stands alone.
         match word.strip_prefix('$') {
             Some(name) if is_variable_name(name) => split(self.get(name)),
-            _ => vec![self.substitute(&word, in_shell)],
+            _ => vec![self.substitute(&word, Syntax::Systemd)],
         }
     }
 
@@ -165,7 +171,9 @@ impl Environment {
     }
 
     /// Replaces each `${NAME}` in a word, and in a shell each `$NAME`.
-    pub(super) fn substitute(&self, word: &str, in_shell: bool) -> String {
+    pub(super) fn substitute(&self, word: &str, syntax: Syntax) -> String {
+        let in_shell = syntax == Syntax::Shell;
+
         // In a unit, `$$` passes one `$` to the shell.
         let word = if in_shell { word.replace("$$", "$") } else { word.to_owned() };
 

@@ -75,8 +75,8 @@ fn mutated_zone_configurations_cause_no_panic() {
         };
         for zone in ZoneSet::build(&[row]).iter() {
             zone.constraints_text();
-            let removes_all = true;
-            zone.constraint_cure(&[&"region=a".into()], removes_all);
+            zone.cure_without_constraints();
+            zone.constraint_cure(&[&"region=a".into()]);
             zone.lease_cure(&[&"region=a".into()]);
         }
     });

@@ -622,8 +622,7 @@ fn decommission_fails_at_an_unknown_id_but_marks_earlier_ids() {
 #[test]
 fn decommission_fails_while_a_node_is_upgrading() {
     let mut cluster = settled_cluster(4);
-    let is_upgrading = true;
-    cluster.set_upgrading(NodeId(2), is_upgrading);
+    cluster.set_upgrading(NodeId(2), true);
     assert_eq!(cluster.decommission(&address(1), &[NodeId(3)]), Err(RpcError::Upgrading));
 }
 

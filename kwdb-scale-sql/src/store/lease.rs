@@ -97,7 +97,7 @@ impl PostgresStore {
     /// Takes the lock if it is free or has expired, and starts to renew it. `label` tells others who holds
     /// it. A holder extends the lock before an action, which may go on even if the holder dies. Only a repair
     /// may take the lock of a dead holder before that extension ends.
-    async fn take_lock(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
+    async fn take_lock(&self, label: &str, purpose: LockPurpose) -> Result<Box<dyn LockGuard>, PortError> {
         if let Some(warning) = self.encoding_warning().await? {
             tracing::warn!("{warning}");
         }
@@ -110,6 +110,7 @@ impl PostgresStore {
 
         let asked_at = Instant::now();
         let lease_seconds = LEASE.as_secs_f64();
+        let is_repair = purpose == LockPurpose::Repair;
         let parameters = [
             self.name_parameter(),
             (&token, Type::TEXT),
@@ -198,6 +199,12 @@ impl Holder {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum LockPurpose {
+    Operation,
+    Repair,
+}
+
 fn busy_error(holder: &str) -> PortError {
     PortError::new(
         PortErrorKind::Denied,
@@ -208,13 +215,11 @@ fn busy_error(holder: &str) -> PortError {
 #[async_trait]
 impl OperationLock for PostgresStore {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        let is_repair = false;
-        self.take_lock(label, is_repair).await
+        self.take_lock(label, LockPurpose::Operation).await
     }
 
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        let is_repair = true;
-        self.take_lock(label, is_repair).await
+        self.take_lock(label, LockPurpose::Repair).await
     }
 
     /// Describes the holder of the lock, unless it has stopped renewing its lease.

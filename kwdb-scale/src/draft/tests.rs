@@ -266,8 +266,7 @@ fn draft_with_owner(owner: serde_json::Value) -> String {
     let line = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --listen-addr=10.0.0.1:26257 --brpc-addr=:27257";
     let no_environment = [];
     let command = StartCommand::new(NodeId(1), line.split(' '), no_environment);
-    let is_local = true;
-    Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| is_local).to_string()
+    Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| true).to_string()
 }
 
 #[test]
@@ -339,9 +338,8 @@ fn host_describes_the_live_node_at_its_address() {
         let mut observation = observed(&[(1, "db1:26257"), (2, "db1:26257")]);
         observation.nodes.get_mut(&NodeId(dead)).unwrap().class = NodeClass::Dead;
 
-        let is_local = false;
         let spec = ClusterSpec::insecure("orders", []);
-        let text = Draft::of(spec, &observation, &commands, |_| is_local).to_string();
+        let text = Draft::of(spec, &observation, &commands, |_| false).to_string();
 
         assert!(text.contains(live_store), "{text}");
     }

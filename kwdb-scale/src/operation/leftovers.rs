@@ -33,8 +33,7 @@ impl Cluster {
         }
 
         // The text labels the lock for other processes.
-        let is_repair = false;
-        let lock = self.lock("what older operations have left", is_repair).await?;
+        let lock = self.lock("what older operations have left").await?;
         // Read the history again under the lock, because another process may have run an operation meanwhile.
         let history = lock.unlock_on_error(async { self.history_of(&self.id().await?).await }).await?;
         let leftovers = self.remove_leftovers(&history).await;

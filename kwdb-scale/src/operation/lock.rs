@@ -76,19 +76,21 @@ impl LockGuard for HeldLock {
 }
 
 impl Cluster {
-    /// Takes the operation lock, which other processes see under `label`. If its last holder has died during
-    /// an action, others must wait for that action's deadline, but a repair need not.
-    pub(crate) async fn lock(&self, label: &str, is_repair: bool) -> Result<Arc<HeldLock>, Error> {
-        if is_repair {
-            // If the shared store belongs to another cluster, this makes the repair use this machine's lock.
-            self.identify_store().await;
-        } else {
-            self.check_store().await?;
-        }
+    /// Other processes see the lock under `label`.
+    pub(crate) async fn lock(&self, label: &str) -> Result<Arc<HeldLock>, Error> {
+        self.check_store().await?;
 
-        let lock = self.ports().lock;
-        let acquiring = if is_repair { lock.acquire_for_repair(label) } else { lock.acquire(label) };
-        let guard = acquiring.await.map_err(|e| self.lock_error(e))?;
+        let guard = self.ports().lock.acquire(label).await.map_err(|e| self.lock_error(e))?;
+        Ok(Arc::new(HeldLock(guard.into())))
+    }
+
+    /// If the lock's last holder has died during an action, others must wait for that action's deadline, but
+    /// a repair need not.
+    pub(crate) async fn lock_for_repair(&self, label: &str) -> Result<Arc<HeldLock>, Error> {
+        // If the shared store belongs to another cluster, this makes the repair use this machine's lock.
+        self.identify_store().await;
+
+        let guard = self.ports().lock.acquire_for_repair(label).await.map_err(|e| self.lock_error(e))?;
         Ok(Arc::new(HeldLock(guard.into())))
     }
 

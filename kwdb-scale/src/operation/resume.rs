@@ -15,6 +15,7 @@ use super::handle::Operation;
 use super::lock::HeldLock;
 use super::lost::check_gone;
 use super::spawn::Run;
+use super::start::Configuration;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
@@ -183,15 +184,19 @@ impl Cluster {
             // Much may have changed during a pause, so the checks are repeated before nodes are marked again.
             let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
             if ends_pause && let Some(request) = ledger.next_removal() {
-                let compares_configuration = true;
-                self.check_again(&request, &[], compares_configuration).await?;
+                self.check_again(&request, &[], Configuration::Compare).await?;
             }
 
             // A repair with a local journal can take the lock while the shared store is down. An undo may do
             // the same, because a recommission needs it.
             let locks_like_repair = ledger.plan.request.operation.is_repair()
                 || (self.bypasses_store() && purpose == Some(Purpose::Undo));
-            let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), locks_like_repair).await?;
+            let label = CoreOperation::lock_label(&ledger.plan);
+            let lock = if locks_like_repair {
+                self.lock_for_repair(&label).await?
+            } else {
+                self.lock(&label).await?
+            };
             if options.needs_listed_state {
                 lock.unlock_on_error(self.must_be_as_listed(past)).await?;
             }

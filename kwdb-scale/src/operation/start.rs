@@ -27,6 +27,12 @@ use crate::journals::damage_error;
 use crate::plan::{Start, validate_plan};
 use crate::review::{CheckInputs, SharedRows};
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Configuration {
+    Compare,
+    Trust,
+}
+
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
     ///
@@ -75,8 +81,7 @@ impl Cluster {
         }
 
         let _delays_close = self.0.admission.enter().await?;
-        let compares_configuration = true;
-        let (lock, history) = self.check_and_lock(&order, compares_configuration).await?;
+        let (lock, history) = self.check_and_lock(&order, Configuration::Compare).await?;
         lock.unlock_on_error(work(lock.clone())).await?;
         let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;
         Ok(Operation::spawn(run, self))
@@ -148,18 +153,15 @@ impl Cluster {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
-        let compares_configuration = false;
-        let (lock, _) = self.check_and_lock(order, compares_configuration).await?;
+        let (lock, _) = self.check_and_lock(order, Configuration::Trust).await?;
         lock.unlock().await;
         Ok(())
     }
 
-    /// Checks that a plan may start, and takes the lock. With `compares_configuration`, also compares the
-    /// configuration with the cluster.
     fn check_and_lock<'a>(
         &'a self,
         order: &'a Start,
-        compares_configuration: bool,
+        configuration: Configuration,
     ) -> BoxFuture<'a, Result<(Arc<HeldLock>, History), Error>> {
         Box::pin(async move {
             let Start { plan, consent, .. } = order;
@@ -188,11 +190,13 @@ impl Cluster {
                 _ => None,
             });
             self.0.access.check_can_certify(certified)?;
-            self.check_again(&plan.request, &plan.findings, compares_configuration).await?;
+            self.check_again(&plan.request, &plan.findings, configuration).await?;
 
             // Read the journals under the lock, because a running operation's journal looks like an
             // interrupted one's.
-            let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
+            let label = CoreOperation::lock_label(plan);
+            let lock =
+                if is_repair { self.lock_for_repair(&label).await? } else { self.lock(&label).await? };
             let history = lock.unlock_on_error(self.check_history(&plan.cluster_id, is_repair)).await?;
             Ok((lock, history))
         })
@@ -228,12 +232,12 @@ impl Cluster {
 
     /// Repeats the user's custom checks and the checks of the configuration, and fails if one refuses.
     /// `planned` are the plan's findings, whose warnings `ClusterBuilder::refuse` may turn into refusals.
-    /// Without custom checks or such refusals, this does nothing unless `compares_configuration` is set.
+    /// Without custom checks or such refusals, this does nothing unless the configuration is compared.
     pub(super) async fn check_again(
         &self,
         request: &Request,
         planned: &[Finding],
-        compares_configuration: bool,
+        configuration: Configuration,
     ) -> Result<(), Error> {
         let has_custom_rules = !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty();
         let (observation, mut findings) = if has_custom_rules {
@@ -241,7 +245,7 @@ impl Cluster {
             let mut findings = planned.to_vec();
             findings.extend(self.run_custom_checks(&observation, request).await);
             (observation, findings)
-        } else if compares_configuration
+        } else if configuration == Configuration::Compare
             && self.0.access.real().is_some()
             && let Ok(observation) = self.observe().await
         {

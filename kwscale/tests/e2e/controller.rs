@@ -83,8 +83,7 @@ pub(crate) fn fences_a_frozen_node(case: &Case) {
         if case.real.is_some() {
             netns::on(lab, "n3", &["sh", "-c", "kill -STOP $(cat /run/kwbase.pid)"]);
         } else {
-            let frozen = true;
-            Lab::open(&lab.inside("")).unwrap().freeze("n3", frozen).unwrap();
+            Lab::open(&lab.inside("")).unwrap().freeze("n3", true).unwrap();
         }
     });
 }

@@ -51,22 +51,31 @@ pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
 }
 
 pub(super) fn replace_cure(cx: &Context<'_>) -> String {
-    let may_shrink = false;
-    cure_for_dead(cx, may_shrink)
+    cure_for_dead(cx, Offer::Replacement)
 }
 
 pub(super) fn replace_or_remove_cure(cx: &Context<'_>) -> String {
-    cure_for_dead(cx, cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS)
+    let may_shrink = cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS;
+    cure_for_dead(cx, if may_shrink { Offer::ReplacementOrScaleIn } else { Offer::Replacement })
 }
 
-fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
+#[derive(Clone, Copy)]
+enum Offer {
+    Replacement,
+    ReplacementOrScaleIn,
+}
+
+fn cure_for_dead(cx: &Context<'_>, offer: Offer) -> String {
     let dead = dead_nodes(cx);
     let (new_hosts, it, gone) = if dead.len() > 1 {
         ("new hosts", "them", "their machines are gone")
     } else {
         ("a new host", "it", "its machine is gone")
     };
-    let or_scale_in = if may_shrink { format!(", or scale {it} in,") } else { String::new() };
+    let or_scale_in = match offer {
+        Offer::Replacement => String::new(),
+        Offer::ReplacementOrScaleIn => format!(", or scale {it} in,"),
+    };
     format!("replace {} with {new_hosts}{or_scale_in} and state that {gone}", format_node_ids(&dead))
 }
 

@@ -11,6 +11,12 @@ use crate::topology::HostName;
 
 const CA_KEY: &str = "ca.key";
 
+#[derive(Clone, Copy, PartialEq)]
+enum Nodes {
+    Down,
+    Live,
+}
+
 /// A file that may contain the private key of the cluster's CA.
 struct Key<'a> {
     path: String,
@@ -170,11 +176,11 @@ fn verify_key_survives(cx: &Context<'_>) -> Result<(), Vec<String>> {
 }
 
 /// Returns a problem, without a cure, for each leaving host that could not be inspected and may hold the only
-/// copy of the CA's key. `of_dead_nodes` selects either the nodes that are down or the others.
-fn uninspected_host_problems<'a>(cx: &Context<'a>, of_dead_nodes: bool) -> Vec<(&'a HostName, Problem)> {
+/// copy of the CA's key.
+fn uninspected_host_problems<'a>(cx: &Context<'a>, nodes: Nodes) -> Vec<(&'a HostName, Problem)> {
     let Err(lines) = verify_key_survives(cx) else { return Vec::new() };
     let is_down = |n: &Node| cx.is_repair() || n.is_live == Fact::Known(false);
-    let nodes = cx.leaving.iter().filter(|n| is_down(n) == of_dead_nodes);
+    let nodes = cx.leaving.iter().filter(|n| is_down(n) == (nodes == Nodes::Down));
 
     let mut found = Vec::new();
     for host in nodes.filter_map(|node| cx.hosts.host_of(node)) {
@@ -197,15 +203,13 @@ fn uninspected_host_problems<'a>(cx: &Context<'a>, of_dead_nodes: bool) -> Vec<(
 /// the node of a lost machine must stay removable.
 pub(super) fn warn_key_may_be_lost_with_dead_host(cx: &Context<'_>) -> Vec<Problem> {
     let cure = format!("if the machine can be started again, save its ca.key first; {}", authority::KEY_LOST);
-    let of_dead_nodes = true;
-    uninspected_host_problems(cx, of_dead_nodes).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
+    uninspected_host_problems(cx, Nodes::Down).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
 }
 
 /// Checks that no leaving host has the only copy of the CA's key, or of the installer's list of nodes.
 pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    let of_dead_nodes = false;
-    for (host, problem) in uninspected_host_problems(cx, of_dead_nodes) {
+    for (host, problem) in uninspected_host_problems(cx, Nodes::Live) {
         let cure = format!("make the host reachable, or {}", Choice::AuthorityKey);
         found.push(problem.cure(cure).choices([Choice::AuthorityKey]).inspect(host));
     }

@@ -336,7 +336,7 @@ fn constraint_problem(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> Option<
     };
     // Dropping only the constraints that name the leaving nodes may not suffice.
     let drop_all = why_unsatisfiable(cx, &zone.constraints_without(&localities), factor).is_some();
-    let cure = zone.constraint_cure(&localities, drop_all);
+    let cure = if drop_all { zone.cure_without_constraints() } else { zone.constraint_cure(&localities) };
 
     let mut problem = Problem::new(format!("{} {} {why}", zone.target, zone.constraints_text()))
         .evidence(lines)
@@ -399,8 +399,7 @@ pub(super) fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
         );
         let evidence = leaving_localities_by_name(cx).into_iter().map(|(node, at)| format!("{node}: {at}"));
         let mut problem = Problem::new(message).evidence(evidence);
-        let drop_all = false;
-        problem.cure = zone.constraint_cure(&localities, drop_all).as_ref().map(cure_text);
+        problem.cure = zone.constraint_cure(&localities).as_ref().map(cure_text);
         found.push(problem);
     }
     found

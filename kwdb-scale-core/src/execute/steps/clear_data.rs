@@ -97,7 +97,8 @@ fn directories_left(
         };
 
         // Files may be missing if an earlier attempt has cleared them.
-        if let Some(why) = difference_from_consent(directory, names, ctx.state.ledger.attempted) {
+        let attempt = if ctx.state.ledger.attempted { Attempt::Later } else { Attempt::First };
+        if let Some(why) = difference_from_consent(directory, names, attempt) {
             let message = format!("host {host}: {why}; nothing more was cleared");
             let advice = "make a new plan, which lists the current files".to_owned();
             return Err(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]));
@@ -121,12 +122,18 @@ fn require_no_listener(ctx: &mut Ctx<'_>, host: &HostName) -> Result<(), Verdict
     Err(Verdict::stop(StopReason::GateClosed, message))
 }
 
-/// Describes how a directory differs from the listing that the user consented to. If `tried` is set, missing
-/// files are accepted, because an earlier attempt may have cleared them.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Attempt {
+    First,
+    /// An earlier attempt may have cleared some files.
+    Later,
+}
+
+/// Describes how a directory differs from the listing that the user consented to.
 pub(super) fn difference_from_consent(
     directory: &OldDirectory,
     names: &[String],
-    tried: bool,
+    attempt: Attempt,
 ) -> Option<String> {
     let listed: BTreeSet<&String> = directory.entries.iter().map(|e| &e.name).collect();
     let there: BTreeSet<&String> = names.iter().collect();
@@ -139,7 +146,7 @@ pub(super) fn difference_from_consent(
     }
 
     let gone: Vec<String> = listed.difference(&there).copied().cloned().collect();
-    if !gone.is_empty() && !tried {
+    if !gone.is_empty() && attempt == Attempt::First {
         let gone = first_names(&gone);
         return Some(format!("{path} no longer has files that it had when you consented: {gone}"));
     }

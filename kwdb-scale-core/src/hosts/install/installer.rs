@@ -6,6 +6,7 @@ use super::copy::Transfer;
 use super::model::{Files, Service, Text};
 use super::obstacles;
 use super::own_flags::own_flags;
+use super::recipe::Place;
 use super::recipe::{Recipe, data_directories, recipe};
 use super::remote::{Account, Remote, lines};
 use super::unit::Tools;
@@ -279,8 +280,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
 
         // The model lists the files beside its program, without those in the node's data directories.
         let mut words = vec!["files", &program, &service.home];
-        let only_mounted = false;
-        words.extend(data_directories(&arguments, only_mounted));
+        words.extend(data_directories(&arguments, Place::Machine));
         let reply = self.model.run_model_script(&words).await?;
         let files = Files::parse(&Reply::read(&reply)).map_err(refuse)?;
 

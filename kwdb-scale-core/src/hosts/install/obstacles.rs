@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::recipe::{Recipe, data_directories};
+use super::recipe::{Place, Recipe, data_directories};
 use super::remote::{Account, Remote, lines};
 use crate::hosts::command::quote;
 use crate::hosts::reply::{Reply, keyed};
@@ -44,7 +44,8 @@ pub(super) fn required_access(program: Option<&str>, arguments: &Arguments, in_c
         needs.push(format!("program {program}"));
     }
 
-    for path in data_directories(arguments, in_container).filter(|path| path.starts_with('/')) {
+    let place = if in_container { Place::Container } else { Place::Machine };
+    for path in data_directories(arguments, place).filter(|path| path.starts_with('/')) {
         let kind = if arguments.stores().any(|store| store == path) {
             "store"
         } else if arguments.get("certs-dir").is_some_and(|dir| Path::new(dir) == Path::new(path)) {

@@ -30,11 +30,17 @@ pub(super) struct Recipe {
     pub(super) command: String,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Place {
+    Machine,
+    Container,
+}
+
 /// Returns the directories of the machine that a node uses. Those below a store are left out: kwbase creates
 /// them, and a new store is empty.
-pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> impl Iterator<Item = &str> {
+pub(super) fn data_directories(arguments: &Arguments, place: Place) -> impl Iterator<Item = &str> {
     // Of a container's directories, only the store and the certificates are mounted from the machine.
-    let flags: &[&str] = if in_container {
+    let flags: &[&str] = if place == Place::Container {
         &["certs-dir"]
     } else {
         &["certs-dir", "ts-store", "log-dir", "sql-audit-dir", "temp-dir", "external-io-dir"]
@@ -211,7 +217,8 @@ fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<()
 /// and the parents of all paths.
 fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) -> Result<(), String> {
     let arguments = service.arguments_on_machine();
-    let directories = || data_directories(&arguments, service.compose_file.is_some());
+    let place = if service.compose_file.is_some() { Place::Container } else { Place::Machine };
+    let directories = || data_directories(&arguments, place);
 
     // Refuse this layout, because the node's user owns its data directories and could replace a file that
     // root will run.

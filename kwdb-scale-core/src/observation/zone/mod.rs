@@ -186,14 +186,21 @@ impl Zone {
     }
 
     /// Returns two `CONFIGURE ZONE` statements. One removes the constraints that name a part of one of
-    /// `localities`, such as `+region=a` for `region=a,zone=1`, and the other restores them. With `all`,
-    /// every constraint is removed. Returns `None` if this configuration sets no constraints itself.
+    /// `localities`, such as `+region=a` for `region=a,zone=1`, and the other restores them. Returns `None` if
+    /// this configuration sets no constraints itself.
     ///
     /// The statements are only shown to the operator. This library never runs them.
-    pub(crate) fn constraint_cure(&self, localities: &[&Locality], all: bool) -> Option<Cure> {
+    pub(crate) fn constraint_cure(&self, localities: &[&Locality]) -> Option<Cure> {
+        self.cure_that_keeps(&without_localities(self.constraints.known()?, localities))
+    }
+
+    pub(crate) fn cure_without_constraints(&self) -> Option<Cure> {
+        self.cure_that_keeps(&[])
+    }
+
+    fn cure_that_keeps(&self, kept: &[ConstraintGroup]) -> Option<Cure> {
         let old = self.constraints_literal.as_deref()?;
-        let kept = if all { Vec::new() } else { without_localities(self.constraints.known()?, localities) };
-        Some(self.alter_statements("constraints", &sql_literal(&format_groups(&kept)), old))
+        Some(self.alter_statements("constraints", &sql_literal(&format_groups(kept)), old))
     }
 
     /// Returns two `CONFIGURE ZONE` statements for the operator. One removes the lease preferences for

@@ -130,9 +130,6 @@ fn constraint_with_a_minus_prohibits_its_locality() {
     assert_eq!(groups[0].allows(&"region=NODE2".into(), unknown_attributes), Some(true));
 }
 
-const ONLY_MATCHING: bool = false;
-const ALL_CONSTRAINTS: bool = true;
-
 /// A cure is a pair of SQL statements: `exclude` removes constraints, and `restore` sets them again.
 #[test]
 fn cure_removes_either_the_constraint_on_a_locality_or_all_constraints() {
@@ -141,8 +138,8 @@ fn cure_removes_either_the_constraint_on_a_locality_or_all_constraints() {
     let partition = zone(&set, r#"PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary"#);
     let n3 = Locality::from("region=NODE3");
 
-    let cure = partition.constraint_cure(&[&n3], ONLY_MATCHING).unwrap();
-    let cure_of_all = partition.constraint_cure(&[&n3], ALL_CONSTRAINTS).unwrap();
+    let cure = partition.constraint_cure(&[&n3]).unwrap();
+    let cure_of_all = partition.cure_without_constraints().unwrap();
 
     let alter =
         r#"ALTER PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary CONFIGURE ZONE USING constraints = "#;
@@ -158,7 +155,7 @@ fn cure_removes_a_group_with_a_replica_count_as_a_whole() {
     let partition = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
     let n1 = Locality::from("region=NODE1");
 
-    let cure = partition.constraint_cure(&[&n1], ONLY_MATCHING).unwrap();
+    let cure = partition.constraint_cure(&[&n1]).unwrap();
 
     let alter = "ALTER PARTITION a OF INDEX app.public.pt@primary CONFIGURE ZONE USING constraints = ";
     assert_eq!(cure.exclude, format!("{alter}'[]';"));
@@ -182,9 +179,8 @@ fn cure_removes_and_restores_a_lease_preference() {
 fn zone_without_constraints_of_its_own_needs_no_cure() {
     let set = ZoneSet::build(&observed_zones());
     let without_constraints = zone(&set, "DATABASE app");
-    let n1 = Locality::from("region=NODE1");
 
-    assert_eq!(without_constraints.constraint_cure(&[&n1], ALL_CONSTRAINTS), None);
+    assert_eq!(without_constraints.cure_without_constraints(), None);
 }
 
 /// Returns the zone of a partition that wants three replicas and has these constraints. Its row lacks
@@ -210,7 +206,7 @@ fn partition_with_raw_config_only(constraints: &str) -> Zone {
 fn removing_one_counted_constraint_keeps_the_others() {
     let partition = partition_with_raw_config_only("{+region=NODE1: 1, +region=NODE2: 1}");
 
-    let cure = partition.constraint_cure(&[&"region=NODE2".into()], ONLY_MATCHING).unwrap();
+    let cure = partition.constraint_cure(&[&"region=NODE2".into()]).unwrap();
 
     assert!(cure.exclude.ends_with(r#"constraints = '{"+region=NODE1": 1}';"#), "{cure:?}");
 }

@@ -15,6 +15,8 @@ use super::{Environment, Mapping, split};
 use items::{Mount, Port};
 use yaml::{Fault, Field, Node};
 
+use super::environment::Syntax;
+
 /// The working directory of the installer's unit.
 pub(crate) const DIRECTORY: &str = "/etc/kaiwudb/script";
 pub(crate) const FILE: &str = "/etc/kaiwudb/script/docker-compose.yml";
@@ -126,8 +128,7 @@ impl Compose {
             return split(&line);
         }
         // First do what docker-compose does: replace `$NAME`, and turn `$$` into `$`.
-        let expands_bare_names = true;
-        let parts = Vec::from_iter(line.split("$$").map(|part| unit.substitute(part, expands_bare_names)));
+        let parts = Vec::from_iter(line.split("$$").map(|part| unit.substitute(part, Syntax::Shell)));
         let words = split(&parts.join("$"));
 
         // Then do what the container's shell does. `file` matters only if the service has an `env_file`.

@@ -42,8 +42,7 @@ impl Cluster {
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
         // Only a lock that another operation holds prevents a recommission. If locking fails otherwise, go on
         // without it: a running operation stops when it sees the cleared mark.
-        let is_repair = true;
-        let lock = match self.lock("recommission", is_repair).await {
+        let lock = match self.lock_for_repair("recommission").await {
             Err(busy @ Error::Busy(_)) => return Err(busy),
             Err(error) => {
                 tracing::warn!(%error, "recommissioning without the lock");

@@ -9,6 +9,7 @@ use crate::comparison;
 use crate::details::Details;
 use crate::execute::event::{Checks, Look};
 use crate::execute::state::{Occasion, State};
+use crate::execute::steps::clear_data::Attempt;
 use crate::execute::steps::clear_data::difference_from_consent;
 use crate::execute::steps::vocabulary::names::host;
 use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
@@ -181,7 +182,6 @@ fn drift_from_restarts(plan: &Plan, obs: &Observation) -> Vec<Drift> {
 /// Describes old data that differs from what the user consented to clear. The clearing step checks this too,
 /// but only after earlier steps have changed things.
 fn changes_in_old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
-    let has_tried_to_clear = false;
     let mut lines = Vec::new();
     for step in &plan.steps {
         let Step::ClearData { host, directories, .. } = step else { continue };
@@ -192,7 +192,7 @@ fn changes_in_old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
             let nothing_listed = OldDirectory { path: store.path.clone(), aside: None, entries: Vec::new() };
             let planned = directories.iter().find(|d| d.path == store.path).unwrap_or(&nothing_listed);
             lines.extend(
-                difference_from_consent(planned, names, has_tried_to_clear)
+                difference_from_consent(planned, names, Attempt::First)
                     .map(|why| format!("host {host}: {why}")),
             );
         }
