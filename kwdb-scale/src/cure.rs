@@ -51,6 +51,7 @@ impl Cure {
 
     /// Returns the cures for a finding. Runs the checks again, without all their inputs.
     #[deprecated(since = "0.1.4", note = "use `Review::cures` or `Cure::of_assessed`")]
+    #[doc(hidden)]
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
         Self::of_unassessed(finding, observation, request)
     }

@@ -76,6 +76,7 @@ async fn read_plan(journals: &dyn Journals, id: &str) -> Result<Option<Box<Plan>
     })
 }
 
+/// # Checking the shared store
 impl Cluster {
     /// Checks that the name of the shared [store](crate::ClusterBuilder::store) is not that of another
     /// cluster, as it is in a copied configuration. Planning, starting and resuming do this too, except for a

@@ -14,6 +14,7 @@ use crate::progress::{Reader, remote};
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
 const RECENT_OPERATIONS: usize = 20;
 
+/// # Past operations
 impl Cluster {
     /// Reads all operations of this cluster, newest first.
     ///

@@ -12,6 +12,14 @@
 //! | find any other method | the table of [`Cluster`] |
 //! | learn about warnings, secrets and several instances | the [`guide`] |
 //!
+//! Most services need only a dozen of this crate's names:
+//!
+//! * [`Cluster`] and [`ClusterBuilder`] give access to a cluster, and [`Status`] describes it.
+//! * A [`Change`] becomes a [`Plan`], which runs as an [`Operation`] and reports each [`Event`].
+//! * An [`Error`] says why nothing was started, and has a [`Cure`].
+//! * [`Stopped`] says why an operation has ended early, and [`Unfinished`] resumes or undoes it.
+//! * [`Hooks`] tell your load balancer when a node comes or goes.
+//!
 //! The crate needs Linux and a tokio runtime, and manages hosts that run Linux. It is not on crates.io, so
 //! depend on a clone of the repository:
 //!
@@ -29,8 +37,8 @@
 //!
 //! # Change a cluster
 //!
-//! A [`Cluster`] checks a [`Change`], and turns it into a [`Plan`]. Planning only reads, and a refusal names
-//! its cure. Starting the plan gives an [`Operation`], which runs as a task. This removes a node:
+//! A [`Cluster`] checks a [`Change`], and turns it into a [`Plan`]. Planning writes nothing, and a refusal
+//! names its cure. Starting the plan gives an [`Operation`], which runs as a task. This removes a node:
 //!
 //! ```
 //! use kwdb_scale::sim::World;

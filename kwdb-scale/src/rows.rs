@@ -32,6 +32,7 @@ pub struct RowStatus {
     pub warnings: Vec<Finding>,
 }
 
+/// # Comparing time-series rows
 impl Cluster {
     /// Compares the rows of the replicas of all time-series ranges. Call it after a power cut.
     ///

@@ -197,6 +197,7 @@ pub struct Unwatched {
     pub ranges: usize,
 }
 
+/// # The state of the cluster
 impl Cluster {
     /// Reads the state of the cluster and of its operations.
     ///

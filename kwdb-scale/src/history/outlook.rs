@@ -23,7 +23,7 @@ pub struct Outlook {
     pub cures: Vec<Cure>,
     /// The reasons why resuming or undoing is not among the cures.
     pub obstacles: Vec<Obstacle>,
-    /// The nodes that an undo would recommission.
+    /// The nodes that an undo would recommission. KWDB goes on emptying them, even while nothing runs.
     pub marked: Vec<NodeId>,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 
+/// # Exiting
 impl Cluster {
     /// Shuts the running operation down, and keeps this handle and its clones from running another. Await
     /// this before your process exits.

@@ -14,7 +14,7 @@ use crate::progress::{Events, NOT_SHARED, Reader, Snapshot, remote};
 /// Time within which an operation notices that its store is down.
 const OUTAGE_NOTICED: Duration = Duration::from_secs(60);
 
-/// # Progress, status and history
+/// # Following an operation
 impl Cluster {
     /// Returns the progress of the running operation, or `None` if there is none. The operation may run in
     /// any process on this machine.

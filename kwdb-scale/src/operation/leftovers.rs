@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past};
 
+/// # Cleaning up after older operations
 impl Cluster {
     /// Removes the certificates and private keys that interrupted operations left on reachable hosts.
     /// [`start`](Self::start) also does this.

@@ -16,6 +16,7 @@ use crate::history::{Past, Why};
 /// The time that a running operation has to confirm a request.
 const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(10);
 
+/// # Pausing
 impl Cluster {
     /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task. This runs no
     /// hook, drain or stop. For one that is running, use [`suspend_running`](Self::suspend_running).

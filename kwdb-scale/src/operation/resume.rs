@@ -69,6 +69,7 @@ impl ResumeOptions {
     }
 }
 
+/// # Resuming and undoing
 impl Cluster {
     /// Resumes an operation as a task. If an undo or a suspension has begun, completes that instead.
     ///

@@ -33,6 +33,7 @@ pub(super) enum Configuration {
     Trust,
 }
 
+/// # Starting a change
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
     ///

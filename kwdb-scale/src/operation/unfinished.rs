@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::history::{Past, Why};
 use crate::journals::damage_error;
 
-/// # Resuming, pausing and undoing
+/// # Finding unfinished operations
 impl Cluster {
     /// Lists the interrupted and stopped operations, newest first. Call it when your service starts.
     ///

@@ -89,7 +89,7 @@ impl Review {
     }
 }
 
-/// # Changing the members
+/// # Planning a change
 impl Cluster {
     /// Plans a change without modifying the cluster. Pass the plan to [`start`](Self::start).
     ///

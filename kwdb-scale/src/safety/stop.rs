@@ -81,7 +81,7 @@ impl fmt::Debug for StopRequest<'_> {
     }
 }
 
-/// # Asking before a reboot or a wipe
+/// # Asking before a reboot
 impl Cluster {
     /// Answers yes if every range can still commit writes when the nodes stop now, no removal needs them, no
     /// stream is enabled, and no `VACUUM TS DATABASES` is known to run. Before a reboot, also see

@@ -17,6 +17,7 @@ use super::{Answer, Untested};
 use crate::cluster::Cluster;
 use crate::error::Error;
 
+/// # Asking before a wipe
 impl Cluster {
     /// Answers yes if the nodes are removed, the cluster needs nothing on their disks, and their hosts show
     /// that no process uses those. A host's name stands for every node that ever ran there. Changes nothing.

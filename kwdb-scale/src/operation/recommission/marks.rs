@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::{Error, ErrorReason};
 
+/// # Keeping a node that is leaving
 impl Cluster {
     /// Recommissions nodes, waits until the cluster confirms it, and runs the
     /// [`joined`](crate::Hooks::joined) hook for each.
