@@ -83,10 +83,28 @@ pub(crate) fn addresses_match_in_any_letter_case_but_aliases_are_refused(case: &
     let lab = case.lab(3, SPEED, &["--ranges", "4"]);
     lab.lab_command("add", &[]);
 
+    host_that_only_advertises_its_port_is_told_to_listen_there(&lab);
     n4_joins_and_matches_in_another_letter_case(&lab);
     alias_of_n1_is_refused(&lab);
 
     n4_is_stopped_and_safe_to_wipe_after_its_scale_in(&lab);
+}
+
+fn host_that_only_advertises_its_port_is_told_to_listen_there(lab: &TestLab<'_>) {
+    lab.kwscale(&["check", "scale-out", "n9"]).exit(REFUSED).says(&["[[host]]", "listen_addr = \"0.0.0.0:"]);
+
+    let address = lab.listen_addr("n4");
+    let listens = format!("listen_addr = \"{address}\"");
+    let advertises = format!("advertise_addr = \"{address}\"");
+    let cure = listens.replace("127.0.0.1", "0.0.0.0");
+    let check = |keys: &str| {
+        let file = lab.edited("advertised.toml", |text| text.replace(&listens, keys));
+        lab.kwscale_with(&file, &["check", "scale-out", "n4", "--wait-healthy", "1m"])
+    };
+
+    check(&advertises).says(&["host-listen-port", &cure]);
+    let cured = check(&format!("{advertises}\n{cure}")).exit(0);
+    assert!(!format!("{}{}", cured.stdout, cured.stderr).contains("host-listen-port"));
 }
 
 fn n4_is_stopped_and_safe_to_wipe_after_its_scale_in(lab: &TestLab<'_>) {

@@ -4,7 +4,7 @@ use kwdb_scale_core::assess::Severity;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{AuthorityKey, CertificateFile, KeyMatch, Peers};
 use kwdb_scale_core::ports::{AuthorityFacts, AuthorityKeyFile};
-use kwdb_scale_core::request::Goal;
+use kwdb_scale_core::request::{ExtraOptions, Goal, Install};
 
 use super::{
     CA_KEY_DIGIT, SHA256_DIGITS, ca_key_with_mode, file_named, refusals_with_ca, set_key_match,
@@ -220,6 +220,20 @@ fn refuses_to_remove_the_last_host_with_the_installers_list_of_peers() {
 
     scene.machine(1).peers = Fact::Known(Some(peers));
     scene.assert_allows(scale_in(&[5]));
+}
+
+#[test]
+fn installed_host_inherits_the_installers_list_of_peers() {
+    let peers = Peers { addresses: vec!["10.0.0.2".into()], ssh_port: Some(22), ssh_user: None };
+    let mut scene = Scene::five_members();
+    scene.machine(5).peers = Fact::Known(Some(peers));
+    scene.machine(NEW_HOST).unit = absent();
+
+    let replacement = replace(&[5], &[NEW_HOST]);
+    assert!(scene.finding(replacement.clone(), "ca-key-last").is_some());
+
+    let install = ExtraOptions::default().install(Some(Install::LikeAnyMember));
+    assert_eq!(scene.finding(replacement.with(install), "ca-key-last"), None);
 }
 
 fn severity_and_text(scene: &Scene, operation: Goal, check: &str) -> Option<(Severity, String)> {
