@@ -136,7 +136,7 @@ async fn explain_outage(ui: &Ui, cluster: &Cluster, error: Error) -> Failure {
     let lines = outage.lines();
 
     let mut failure = Failure::from(error);
-    if outage.has_stopped_nodes() && !ui.verbose {
+    if outage.lacks_majority() && !ui.verbose {
         failure.message =
             "the cluster cannot be read; start the stopped nodes without waiting for each, and try \
                            again in a minute; if a node exits at each start, see \"After a power cut\" in \

@@ -32,7 +32,7 @@ enum Verdict {
 
 pub(crate) struct Outage {
     names: BTreeMap<Verdict, Vec<String>>,
-    has_journals: bool,
+    has_all_journals: bool,
 }
 
 impl Outage {
@@ -55,11 +55,18 @@ impl Outage {
         for node in removed.into_values() {
             names.entry(Verdict::Removed).or_default().push(node.name);
         }
-        Self { names, has_journals: history.last().is_some() }
+        Self { names, has_all_journals: history.last().is_some() && history.damaged().next().is_none() }
     }
 
-    pub(crate) fn has_stopped_nodes(&self) -> bool {
-        self.names.keys().any(|verdict| matches!(verdict, Verdict::Stopped(_)))
+    /// Returns `true` if the stopped nodes are enough to explain why the cluster does not answer.
+    pub(crate) fn lacks_majority(&self) -> bool {
+        let running = self.names.get(&Verdict::Runs).map_or(0, Vec::len);
+        self.count_stopped() >= running.max(1)
+    }
+
+    fn count_stopped(&self) -> usize {
+        let stopped = self.names.iter().filter(|(verdict, _)| matches!(verdict, Verdict::Stopped(_)));
+        stopped.map(|(_, names)| names.len()).sum()
     }
 
     pub(crate) fn lines(&self) -> Vec<String> {
@@ -83,9 +90,9 @@ impl Outage {
             });
         }
 
-        if self.has_stopped_nodes() && !self.has_journals {
+        if self.count_stopped() > 0 && !self.has_all_journals {
             lines.push(
-                "without journals, removed nodes cannot be told from members: leave off any that you have removed"
+                "without all journals, removed nodes cannot be told from members: leave off any that you have removed"
                     .to_owned(),
             );
         }

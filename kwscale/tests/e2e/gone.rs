@@ -48,7 +48,9 @@ fn status_says_which_nodes_to_start(case: &Case, lab: &TestLab<'_>) {
     }
 
     lab.kwscale(&["status"]).exit(REFUSED).says(&[
-        "stopped: n1, n2, n3; start each",
+        "stopped: n1, n2, n3",
+        // The journal of the removal of n4 is damaged.
+        "cannot be told from members",
         "must stay off: ",
         "n5 (node 5)",
     ]);

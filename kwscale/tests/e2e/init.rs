@@ -87,9 +87,9 @@ pub(crate) fn status_fails_without_a_quorum(case: &Case) {
     // Wait until the killed nodes' liveness expires.
     case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(REFUSED));
 
-    let out =
-        lab.kwscale(&["status"]).exit(REFUSED).says(&["sent nothing", "most of its members see each other"]);
+    lab.kwscale(&["status"]).exit(REFUSED).says(&["running: n1, n2", "stopped: n3, n4, n5; start each"]);
 
+    let out = lab.kwscale(&["status", "--verbose"]).exit(REFUSED).says(&["sent nothing"]);
     assert!(dead_addresses.iter().all(|address| out.stderr.contains(address)), "{}", out.stderr);
 }
 
