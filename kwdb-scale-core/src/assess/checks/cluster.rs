@@ -158,7 +158,7 @@ pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
         );
         return vec![
             Problem::new(message)
-                .cure("remove fewer nodes at once, or replace them one by one")
+                .cure("remove fewer nodes at once, or replace them one by one (--one-by-one)")
                 .remedies([Remedy::OneByOne]),
         ];
     }

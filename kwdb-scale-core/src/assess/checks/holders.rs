@@ -224,7 +224,7 @@ pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
         found.extend(missing_key_problem(cx, host, facts));
         for key in authority_keys(facts) {
             if let Some(lines) = missing_copy_evidence(cx, &key, &others) {
-                found.push(only_copy_problem(host, &key).evidence(lines));
+                found.push(only_copy_problem(cx, host, &key).evidence(lines));
             }
         }
 
@@ -296,18 +296,27 @@ fn missing_key_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> 
     )
 }
 
-fn only_copy_problem(host: &HostName, key: &Key<'_>) -> Problem {
+fn only_copy_problem(cx: &Context<'_>, host: &HostName, key: &Key<'_>) -> Problem {
     let message = format!(
         "host {host} leaves, and no other known host has a verified copy of the private key of the \
          cluster's CA ({})",
         key.path
     );
-    let cure = format!(
-        "copy ca.key and ca.crt to the certificate directory of a remaining member or of {}, or to the \
-         configured location of the key, and make them readable for the login there; copies elsewhere do \
-         not count. Without the key no certificate can be issued any more",
-        Choice::ControlHost
-    );
+    let control_host = Choice::ControlHost;
+    let how = if cx.staying.is_empty() {
+        format!(
+            "no member remains, so copy ca.key and ca.crt into a directory DIR of this machine, give it a \
+             [[host]] table with a name, transport = \"local\" and certs_dir = \"DIR\", and make it \
+             {control_host}"
+        )
+    } else {
+        format!(
+            "copy ca.key and ca.crt to the certificate directory of a remaining member or of {control_host}, or \
+             to the configured location of the key, and make them readable for the login there; copies \
+             elsewhere do not count"
+        )
+    };
+    let cure = format!("{how}. Without the key no certificate can be issued any more");
     Problem::new(message).cure(cure).choices([Choice::ControlHost]).retry(retry_when_changed())
 }
 
@@ -325,7 +334,10 @@ pub(super) fn warn_issuer_leaves(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let cure = match staying_hosts(cx).into_iter().find(|(_, facts)| has_intact_key(facts)) {
-        Some((other, _)) => format!("afterwards, write ca_host = \"{other}\" in [certificates]"),
+        Some((other, facts)) => {
+            let path = authority_keys(facts).into_iter().next().map(|key| key.path).unwrap_or_default();
+            format!("afterwards, write ca_host = \"{other}\" in [certificates], with ca_key = \"{path}\"")
+        }
         None => "afterwards, set ca_host in [certificates] to a host that has the CA's key".to_owned(),
     };
     vec![Problem::new(format!("host {host} leaves, and is the ca_host that issues certificates")).cure(cure)]

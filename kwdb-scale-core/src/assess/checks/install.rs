@@ -84,7 +84,7 @@ fn candidate_models<'a>(
     } else if members.is_empty() && !leaving.is_empty() {
         return Err((
             "all members leave at once, so none can be copied".to_owned(),
-            "replace them one by one".to_owned(),
+            "replace them one by one (--one-by-one)".to_owned(),
         ));
     }
     let mut members: Vec<&HostName> = members.into_iter().filter_map(|node| hosts.host_of(node)).collect();

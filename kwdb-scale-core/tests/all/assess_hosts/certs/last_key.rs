@@ -236,6 +236,16 @@ fn installed_host_inherits_the_installers_list_of_peers() {
     assert_eq!(scene.finding(replacement.with(install), "ca-key-last"), None);
 }
 
+#[test]
+fn key_goes_to_this_machine_if_no_member_remains() {
+    let mut scene = Scene::secure();
+    scene.certs_dir(1).files.push(ca_key());
+
+    let finding = scene.finding(replace(&[1, 2, 3, 4, 5], &[NEW_HOST]), "ca-key-last").unwrap();
+
+    assert_contains_all(&finding.cure.unwrap(), &["no member remains", "transport = \"local\""]);
+}
+
 fn severity_and_text(scene: &Scene, operation: Goal, check: &str) -> Option<(Severity, String)> {
     scene.finding(operation, check).map(|finding| (finding.severity, finding.to_string()))
 }
