@@ -499,9 +499,9 @@ fn the_key_of_an_encrypted_store_is_found_with_sudo() {
     let dir = tempfile::tempdir().unwrap();
     let sudo = dir.path().join("sudo");
 
-    // This `sudo` succeeds only for the test of the key file, which does not exist without it.
+    // This `sudo` is granted, and finds only the key file, which does not exist without it.
     let fake_sudo = r#"#!/bin/sh
-[ "$*" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]
+[ "$*" = '-n true' ] || [ "$*" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]
 "#;
     crate::testing::programs::write_program(&sudo, fake_sudo).unwrap();
     let host = DeployHost { root: "/nonexistent".to_owned(), ..DeployHost::new("n4", "/opt/k") };
