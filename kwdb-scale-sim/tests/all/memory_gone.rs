@@ -150,7 +150,7 @@ async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
 
         assert_repaired(&world, u32::from(nodes));
         assert!(report.contains(&format!("never start node {nodes} again")), "{report}");
-        assert!(report.contains(&format!("take {} out of the --join lists", address(nodes))), "{report}");
+        assert!(report.contains(&format!("take {} out of those --join lists", address(nodes))), "{report}");
         // Left alone, KWDB would consider the node dead only after 30 minutes.
         let took = world.now().duration_since(began);
         assert!(
