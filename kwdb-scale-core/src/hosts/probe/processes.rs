@@ -62,7 +62,7 @@ pub(super) fn processes(items: &[&str]) -> (Vec<NodeProcess>, BTreeMap<u32, Surr
     let mut all_surroundings = BTreeMap::new();
 
     for (pid, words) in command_lines(items) {
-        let arguments = Arguments::parse(&words);
+        let arguments = Arguments::parse(&words).without_old_flags();
         let Some(start_mode) = arguments.mode.clone() else { continue };
         let items = ProcessItems { items, pid };
 

@@ -18,6 +18,16 @@ fn sample_machine() -> Machine {
 }
 
 #[test]
+fn a_process_listens_where_its_old_address_flags_say() {
+    let node = node_cmdline(7, &["--host=10.0.0.7", "--port=36257"]);
+
+    let machine = sample_machine_with(&question(), &[&format!("nodes {node}")]);
+
+    let process = machine.processes.known().unwrap().iter().find(|process| process.pid == 7).unwrap();
+    assert_eq!(process.listen_addr, Some("10.0.0.7:36257".into()));
+}
+
+#[test]
 fn a_process_is_reported_with_its_unit_or_container() {
     let id = "0123456789abcdef".repeat(4);
     let node = |pid: u32, store: &str| node_cmdline(pid, &[&format!("--store={store}")]) + "\n";
