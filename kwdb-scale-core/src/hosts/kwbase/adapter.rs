@@ -29,6 +29,7 @@ use crate::ports::{
     ProcessState, StartNode, StartOutcome, StopNode,
 };
 use crate::start_command::Arguments;
+use crate::start_command::ListenFlags;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
 /// Time limit of a read-only command.
@@ -261,11 +262,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         line.in_cluster(self.cluster_name.get(host, via).await.as_deref())
     }
 
-    async fn probe_open_addresses(&self, host: &KwbaseHost) -> Fact<Vec<Address>> {
+    async fn probe_open_addresses(&self, host: &HostName, flags: &ListenFlags) -> Fact<Vec<Address>> {
         let mut open = Vec::new();
         let mut unclear = None;
-        for address in host.listening_addresses() {
-            match self.transport.probe(&host.name, &address, CONNECT_TIMEOUT).await {
+        for address in flags.probe_addresses() {
+            match self.transport.probe(host, &address, CONNECT_TIMEOUT).await {
                 Ok(PortState::Open) => open.push(address),
                 Ok(PortState::Closed) => {}
                 Ok(PortState::NoAnswer) => unclear = Some(format!("no answer from {address}")),
@@ -399,8 +400,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
         // Without /proc/net/tcp, find the open ports by connecting to them. Skip that for a node in a
         // container (`exec_prefix`): the connection could reach Docker's proxy instead of the node.
-        if facts.listening.known().is_none() && host.exec_prefix.is_empty() {
-            facts.listening = self.probe_open_addresses(host).await;
+        if facts.listening.known().is_none()
+            && host.exec_prefix.is_empty()
+            && let Some(flags) = &facts.setup.listen_flags
+        {
+            facts.listening = self.probe_open_addresses(name, flags).await;
         }
         Ok((facts, extra_items))
     }

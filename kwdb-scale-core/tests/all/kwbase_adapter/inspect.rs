@@ -435,24 +435,40 @@ async fn configured_ports_are_not_checked_if_a_unit_starts_the_node() {
 
 /// Inspects n4, whose unit starts kwbase with `flags`, while another program listens on the default HTTP port.
 async fn inspect_unit_beside_http_server(flags: &str, configured_http: Option<&str>) -> HostFacts {
+    inspect_unit(MockHostTransport::new(), flags, configured_http, &["T", &listener(HTTP_PORT)]).await
+}
+
+async fn inspect_unit(
+    mut mock: MockHostTransport,
+    flags: &str,
+    configured_http: Option<&str>,
+    socket_table: &[&str],
+) -> HostFacts {
     let mut with_unit = host("n4");
     with_unit.owner = Owner::Systemd { unit: "kaiwudb".to_owned() };
     with_unit.http_addr = configured_http.map(Address::new);
-    let answer = reply(&[
+    let unit_and_store = [
         "Kunit-state there",
         "Kunit LoadState=loaded",
         "Kunit ActiveState=inactive",
         &format!("Kunit ExecStart={{ path=/k/kwbase ; argv[]=/k/kwbase start {flags} ; pid=0 }}"),
         "Sabsent",
-        "T",
-        &listener(HTTP_PORT),
-        END_RECORD,
-        "Z0",
-    ]);
+    ];
+    let answer = reply(&[&unit_and_store, socket_table, &[END_RECORD, "Z0"]].concat());
 
-    let mut mock = MockHostTransport::new();
     mock.expect_run().returning(move |_, _| Ok(succeeded(&answer)));
     Kwbase::new(Arc::new(mock), [with_unit]).unwrap().inspect(&"n4".into()).await.unwrap()
+}
+
+#[tokio::test]
+async fn ports_of_a_unit_are_probed_if_the_host_has_no_socket_table() {
+    let mut mock = MockHostTransport::new();
+    mock.expect_probe()
+        .returning(|_, to, _| Ok(if to.port() == Some(8081) { PortState::Open } else { PortState::Closed }));
+
+    let facts = inspect_unit(mock, "--http-port=8081", None, &[]).await;
+
+    assert_eq!(facts.listening, Fact::Known(vec!["127.0.0.1:8081".into()]));
 }
 
 #[tokio::test]
