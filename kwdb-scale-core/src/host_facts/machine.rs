@@ -128,10 +128,12 @@ impl Machine {
 
     /// Returns the configured listen addresses that the machine is known not to have.
     pub fn cannot_bind(&self) -> Vec<&Address> {
-        let Fact::Known(own) = &self.addresses else { return Vec::new() };
-        let foreign =
-            |bind: &&Address| bind.ip().is_some_and(|ip| !own.iter().any(|network| network.holds(ip)));
-        self.binds.iter().filter(foreign).collect()
+        self.binds.iter().filter(|address| self.is_known_to_lack(address)).collect()
+    }
+
+    pub(crate) fn is_known_to_lack(&self, address: &Address) -> bool {
+        let Fact::Known(own) = &self.addresses else { return false };
+        address.ip().is_some_and(|ip| !own.iter().any(|network| network.holds(ip)))
     }
 
     /// Returns one line for each unknown fact, with the reason.

@@ -341,6 +341,15 @@ impl HostFacts {
         machine.inside || matches!(machine.owner, Owner::Container { .. }) || self.setup.mapping.is_some()
     }
 
+    /// Returns the addresses at which the node listens for other nodes, as its flags name them. Those of a
+    /// container say nothing about the machine, and are left out.
+    pub(crate) fn peer_listeners(&self) -> Vec<&Address> {
+        match &self.setup.listen_flags {
+            Some(flags) if !self.runs_in_container() => flags.rpc.iter().chain(&flags.brpc).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// KWDB's installer runs its container through a systemd unit. Returns the cure if the container runs
     /// while that unit is down, as when Docker has restarted it after a power cut.
     pub(crate) fn cure_for_container_without_unit(&self) -> Option<String> {

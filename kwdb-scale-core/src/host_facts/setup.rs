@@ -74,9 +74,6 @@ pub(crate) struct Setup {
     pub(crate) processes: BTreeMap<u32, Surroundings>,
     /// The addresses at which a node would listen. `None` if the host was not probed.
     pub(crate) listen_flags: Option<ListenFlags>,
-    /// The addresses at which the node listens for other nodes, as its flags name them. Empty for a node in a
-    /// container.
-    pub(crate) peer_listeners: Vec<Address>,
     /// The addresses of the DNS names that were looked up on the host. A name that it does not know has none.
     pub(crate) resolved: BTreeMap<String, Vec<IpAddr>>,
     /// The connections from the members' hosts. Tested only after the node has started.

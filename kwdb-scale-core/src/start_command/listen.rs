@@ -43,11 +43,6 @@ impl ListenFlags {
         self.rpc.as_ref().and_then(Address::port).unwrap_or(PORT)
     }
 
-    /// Returns the given addresses at which other nodes connect.
-    pub(crate) fn for_peers(&self) -> Vec<Address> {
-        self.rpc.iter().chain(&self.brpc).cloned().collect()
-    }
-
     /// Returns the addresses of RPC, HTTP, brpc and a separate SQL port, in that order. A wildcard becomes
     /// `127.0.0.1`, so that each can be probed from the host itself.
     pub(crate) fn probe_addresses(&self) -> Vec<Address> {

@@ -88,7 +88,7 @@ fn may_be_on_loopback(cx: &Context<'_>, member: &Node, new: &HostFacts) -> bool 
 }
 
 fn loopback_listener(facts: &HostFacts) -> Option<(&Address, IpAddr)> {
-    let mut listeners = facts.setup.peer_listeners.iter().filter_map(|at| Some((at, ip_on(facts, at)?)));
+    let mut listeners = facts.peer_listeners().into_iter().filter_map(|at| Some((at, ip_on(facts, at)?)));
     listeners.find(|(_, ip)| ip.is_loopback())
 }
 

@@ -101,11 +101,12 @@ pub(super) fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 fn missing_addresses_of_unit(facts: &HostFacts, machine: &Machine) -> Vec<Address> {
-    let Some(flags) = flags_of_unit(facts).filter(|_| !facts.runs_in_container()) else { return Vec::new() };
-    let Fact::Known(networks) = &machine.addresses else { return Vec::new() };
+    if facts.runs_in_container() {
+        return Vec::new();
+    }
 
-    let mut addresses = flags.bound_ip_addresses();
-    addresses.retain(|address| address.ip().is_some_and(|ip| !networks.iter().any(|own| own.holds(ip))));
+    let mut addresses = flags_of_unit(facts).map(ListenFlags::bound_ip_addresses).unwrap_or_default();
+    addresses.retain(|address| machine.is_known_to_lack(address));
     addresses
 }
 

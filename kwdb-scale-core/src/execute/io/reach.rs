@@ -87,7 +87,7 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     if peers.is_empty() || facts.machine_name().is_none() {
         return BTreeSet::new();
     }
-    peers.into_iter().chain(&facts.setup.peer_listeners).filter_map(Address::dns_name).collect()
+    peers.into_iter().chain(facts.peer_listeners()).filter_map(Address::dns_name).collect()
 }
 
 pub(super) async fn connect_from(

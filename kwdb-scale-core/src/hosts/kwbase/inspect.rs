@@ -82,6 +82,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     }
     let listening =
         found.machine.ports.as_ref().map(|ports| addresses_in_use(listen_flags.probe_addresses(), ports));
+    found.setup.listen_flags = Some(listen_flags);
 
     // There are two start commands: the configured one, and `found.command` of the unit or container.
     let configured = configured_command(host);
@@ -103,7 +104,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let command = if uses_deploy_sh(&found) { &found.command.words } else { command };
     found.setup.memory_flags = Some(MemoryFlags::read(&Arguments::parse(command)));
 
-    let mut facts = HostFacts {
+    HostFacts {
         placement,
         start_flags: Some(start_flags),
         log_end: Vec::new(),
@@ -119,12 +120,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
         script: None,
         users: found.users,
         machine: Some(Box::new(found.machine)),
-    };
-    if !facts.runs_in_container() {
-        facts.setup.peer_listeners = listen_flags.for_peers();
     }
-    facts.setup.listen_flags = Some(listen_flags);
-    facts
 }
 
 /// Only such a host adds a script to the probe.
@@ -137,9 +133,11 @@ fn uses_deploy_sh(found: &Report) -> bool {
 fn effective_listen_flags(host: &KwbaseHost, found: &Report) -> ListenFlags {
     let has_exec_prefix = !host.exec_prefix.is_empty();
     let is_started_by_unit = host.owner.is_service() && host.owner.has_paths_of_host(has_exec_prefix);
+    if !is_started_by_unit || uses_deploy_sh(found) {
+        return host.listen_flags();
+    }
 
-    let of_unit = ListenFlags::of_unit(&found.command.words);
-    of_unit.filter(|_| is_started_by_unit && !uses_deploy_sh(found)).unwrap_or_else(|| host.listen_flags())
+    ListenFlags::of_unit(&found.command.words).unwrap_or_else(|| host.listen_flags())
 }
 
 /// Records the exports in an `--external-io-dir` as unknown if the inspection has not listed that directory.
