@@ -60,6 +60,11 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
                 let survey = Survey::read(global, &cluster, journals).await?;
                 Failure { message: survey.describe_unrestored_settings(id, settings), ..e.into() }
             }
+            // The lock is a file in the journal directory, and its own error has no cure.
+            Error::Port { .. } => match prepare_journal_dir(&cluster, global, args.journal.as_deref()) {
+                Err(unusable) => Failure { message: unusable.message, ..e.into() },
+                Ok(_) => e.into(),
+            },
             _ => explain_start_error(ui, global, &plan, args, e),
         });
     }
