@@ -22,6 +22,7 @@ mod configured;
 mod container;
 mod contract;
 mod controller;
+mod cures;
 mod deploy;
 mod disks;
 mod exec;
@@ -518,6 +519,11 @@ const SLOW: &[Entry] = &[
     sim_only("exec_uses_the_hosts_in_cluster_toml", exec::exec_uses_the_hosts_in_cluster_toml, NO_CLUSTER),
     both("init_writes_a_working_configuration", init::writes_a_working_configuration),
     both("init_mistakes_in_cluster_toml_get_working_cures", init::mistakes_in_cluster_toml_get_working_cures),
+    sim_only(
+        "cures_lead_to_a_scale_out",
+        cures::lead_to_a_scale_out,
+        "a real node's host has an env already",
+    ),
     both("init_needs_certs_for_a_secure_cluster", init::needs_certs_for_a_secure_cluster),
     sim_only(
         "lab_cluster_starts_and_answers_kwbase_commands",

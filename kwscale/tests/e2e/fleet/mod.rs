@@ -285,11 +285,7 @@ advertise_addr = "10.77.5.1{number}:26257""#
 
     /// Runs the shell commands that `kwscale` has printed between `start` and `end`.
     fn run_printed_cure(&self, host: &str, out: &Out, start: &str, end: &str) {
-        let text =
-            Vec::from_iter(out.stdout.split_whitespace().chain(out.stderr.split_whitespace())).join(" ");
-        let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
-        let to = from + text[from..].find(end).unwrap() + end.len();
-        self.root(host, &text[from..to]);
+        self.root(host, &out.excerpt(start, end));
     }
 
     /// Waits until exactly these nodes are live members, and all ranges have their replicas.

@@ -27,6 +27,16 @@ impl fmt::Display for Out {
 }
 
 impl Out {
+    /// Returns the output from `start` through the next `end`, as one line.
+    #[track_caller]
+    pub(crate) fn excerpt(&self, start: &str, end: &str) -> String {
+        let text =
+            Vec::from_iter(self.stdout.split_whitespace().chain(self.stderr.split_whitespace())).join(" ");
+        let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
+        let to = from + text[from..].find(end).unwrap() + end.len();
+        text[from..to].to_owned()
+    }
+
     #[track_caller]
     pub(crate) fn exit(self, code: i32) -> Self {
         assert_eq!(self.code, Some(code), "exit code of {self}");
