@@ -8,7 +8,7 @@ use proptest::test_runner::{Config, RngSeed};
 const SEED: &str = "PROPTEST_RNG_SEED";
 const CASES_FACTOR: &str = "KWDB_SCALE_CASES_FACTOR";
 
-/// The quick tier tries one in so many cases.
+/// The quick tier tries one in so many cases, unless [`CASES_FACTOR`] is set.
 const QUICK_STRIDE: u32 = 4;
 
 /// Returns all `points` in the full tier, and a few of them in the quick one, beginning with the first.
@@ -33,7 +33,7 @@ pub(crate) fn config(cases: u32) -> Config {
 
 fn stride() -> u32 {
     let is_full_tier = env::args().any(|word| word == "--include-ignored" || word == "--ignored");
-    if is_full_tier { 1 } else { QUICK_STRIDE }
+    if is_full_tier || env::var_os(CASES_FACTOR).is_some() { 1 } else { QUICK_STRIDE }
 }
 
 fn seed() -> u64 {
