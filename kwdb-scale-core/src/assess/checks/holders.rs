@@ -1,7 +1,7 @@
 //! Checks that leaving hosts do not hold the only copy of the CA's private key, or of the installer's list of
 //! nodes.
 
-use super::subjects::is_installed_by;
+use super::subjects::{is_installed_by, joining, lacks_unit};
 use super::{Problem, authority};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
@@ -230,17 +230,27 @@ pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
 
         if has_node_file(facts) && !others.iter().any(|(_, other)| will_have_node_file(cx, other)) {
             let message = format!("host {host} leaves, and no other known host has {NODE_FILE}");
-            let heir = match others.iter().find_map(|(_, other)| model_of(other)) {
-                Some(model) => format!("host {model}, from which the new hosts are installed"),
-                None => "a host that remains or joins".to_owned(),
-            };
-            let cure = format!(
-                "copy the installer's directory and /etc/kaiwudb/info to {heir}, so that deploy.sh can still be run"
-            );
+            let cure = cure_for_last_node_file(cx);
             found.push(Problem::new(message).cure(cure).retry(retry_when_changed()));
         }
     }
     found
+}
+
+/// Never sends the files to a bare host, where they would keep an installation from writing its own.
+fn cure_for_last_node_file(cx: &Context<'_>) -> String {
+    let new_hosts = joining(cx);
+    let heir = if let Some(model) = new_hosts.iter().find_map(|(_, facts)| model_of(facts)) {
+        format!("host {model}, from which the new hosts are installed")
+    } else if !cx.staying.is_empty() {
+        "a member that remains".to_owned()
+    } else if new_hosts.iter().any(|(_, facts)| lacks_unit(facts)) {
+        return "install the new hosts as copies of a member (--install), which gives them that file"
+            .to_owned();
+    } else {
+        "a host that joins".to_owned()
+    };
+    format!("copy {NODE_FILE} and the directory of deploy.sh to {heir}, so that the script can still be run")
 }
 
 /// An installation copies its model's file. The model is known only while planning, and another check refuses
@@ -305,9 +315,9 @@ fn only_copy_problem(cx: &Context<'_>, host: &HostName, key: &Key<'_>) -> Proble
     let control_host = Choice::ControlHost;
     let how = if cx.staying.is_empty() {
         format!(
-            "no member remains, so copy ca.key and ca.crt into a directory DIR of this machine, give it a \
-             [[host]] table with a name, transport = \"local\" and certs_dir = \"DIR\", and make it \
-             {control_host}"
+            "no member remains, so read ca.key and ca.crt with sudo, and put them into a private directory DIR on \
+             your own machine; add a [[host]] table with a name, transport = \"local\" and certs_dir = \"DIR\", \
+             and make that host {control_host}"
         )
     } else {
         format!(

@@ -247,8 +247,14 @@ pub(super) fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
 
     let message = "neither the host of a remaining member nor a control host can run kwbase node decommission \
                    as root";
-    let cure = "configure the host of a remaining member, with kwbase and, on a secure cluster, \
-                client.root.crt and client.root.key there";
+    let replaces_all_at_once =
+        cx.staying.is_empty() && !cx.change.add.is_empty() && !cx.request.operation.is_one_by_one();
+    let cure = if replaces_all_at_once {
+        "no member remains, so replace them one by one (--one-by-one)"
+    } else {
+        "configure the host of a remaining member, with kwbase and, on a secure cluster, client.root.crt and \
+         client.root.key there"
+    };
     let retry = Retry::WhenFactChanges("hosts of the members that stay".to_owned());
 
     let mut problem = Problem::new(message).evidence(lines).cure(cure).retry(retry);

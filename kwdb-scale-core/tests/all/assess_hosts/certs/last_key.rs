@@ -3,6 +3,7 @@
 use kwdb_scale_core::assess::Severity;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{AuthorityKey, CertificateFile, KeyMatch, Peers};
+use kwdb_scale_core::owner::Owner;
 use kwdb_scale_core::ports::{AuthorityFacts, AuthorityKeyFile};
 use kwdb_scale_core::request::{ExtraOptions, Goal, Install};
 
@@ -234,6 +235,20 @@ fn installed_host_inherits_the_installers_list_of_peers() {
 
     let install = ExtraOptions::default().install(Some(Install::LikeAnyMember));
     assert_eq!(scene.finding(replacement.with(install), "ca-key-last"), None);
+}
+
+#[test]
+fn installers_list_of_peers_is_not_sent_to_a_bare_host() {
+    let peers = Peers { addresses: vec!["10.0.0.2".into()], ssh_port: Some(22), ssh_user: None };
+    let mut scene = Scene::five_members();
+    scene.machine(5).peers = Fact::Known(Some(peers));
+    scene.machine(NEW_HOST).unit = absent();
+    scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kaiwudb".to_owned() };
+    let cure =
+        |leaving: &[u32]| scene.finding(replace(leaving, &[NEW_HOST]), "ca-key-last").unwrap().cure.unwrap();
+
+    assert_contains_all(&cure(&[5]), &["to a member that remains"]);
+    assert_contains_all(&cure(&[1, 2, 3, 4, 5]), &["--install"]);
 }
 
 #[test]
