@@ -343,12 +343,27 @@ pub(super) fn warn_issuer_leaves(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    let cure = match staying_hosts(cx).into_iter().find(|(_, facts)| has_intact_key(facts)) {
-        Some((other, facts)) => {
-            let path = authority_keys(facts).into_iter().next().map(|key| key.path).unwrap_or_default();
-            format!("afterwards, write ca_host = \"{other}\" in [certificates], with ca_key = \"{path}\"")
-        }
-        None => "afterwards, set ca_host in [certificates] to a host that has the CA's key".to_owned(),
+    let message = format!("host {host} leaves, and is the ca_host that issues certificates");
+    vec![Problem::new(message).cure(format!("afterwards, {}", advise_next_issuer(cx)))]
+}
+
+/// Issuing needs kwbase as well as the key, and a control host may have only the key.
+fn advise_next_issuer(cx: &Context<'_>) -> String {
+    let lacks_kwbase = |facts: &HostFacts| facts.build.known().is_none();
+    let holders = staying_hosts(cx).into_iter().filter(|(_, facts)| has_intact_key(facts));
+    let Some((holder, facts)) = holders.min_by_key(|(_, facts)| lacks_kwbase(facts)) else {
+        return "set ca_host in [certificates] to a host that has the CA's key".to_owned();
     };
-    vec![Problem::new(format!("host {host} leaves, and is the ca_host that issues certificates")).cure(cure)]
+    let path = authority_keys(facts).into_iter().next().map(|key| key.path).unwrap_or_default();
+
+    let mut members = cx.staying.iter().filter_map(|node| cx.hosts.host_of(node)).chain(&cx.change.add);
+    if lacks_kwbase(facts)
+        && let Some(member) = members.find(|member| *member != holder)
+    {
+        return format!(
+            "copy {path} of host {holder}, where kwbase does not run, into the certificate directory of host {member}, \
+             with mode 0600; then write ca_host = \"{member}\" in [certificates], with that copy as ca_key"
+        );
+    }
+    format!("write ca_host = \"{holder}\" in [certificates], with ca_key = \"{path}\"")
 }
