@@ -57,6 +57,7 @@ impl Plan {
         } else if !addresses.is_empty() {
             lines.push(format!("take {} out of those --join lists that have it", addresses.join(" and ")));
         }
+        lines.extend(self.advice_for_installed_join_lists());
         lines
     }
 

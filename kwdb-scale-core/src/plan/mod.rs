@@ -9,6 +9,7 @@ mod diff;
 mod fingerprint;
 mod gateways;
 mod gone;
+mod join_lists;
 mod planner;
 mod series;
 mod text;
