@@ -225,8 +225,8 @@ impl Diagnosis {
                 "run, but the other members cannot reach them: the cluster is split, or they are frozen",
             ),
             Self::Stalled => (
-                "gossips, but cannot renew its liveness: its disk has stalled, or it is overloaded",
-                "gossip, but cannot renew their liveness: a disk has stalled, or they are overloaded",
+                "gossips, but cannot renew its liveness: it has just started, its disk has stalled, or it is overloaded",
+                "gossip, but cannot renew their liveness: they have just started, a disk has stalled, or they are overloaded",
             ),
             Self::DiskFull => ("is down, and its disk is full", "are down, and their disks are full"),
             Self::DiskReadOnly => {
