@@ -254,9 +254,7 @@ impl<'a> Resolver<'a> {
         let (what, cure) = match first.class {
             NodeClass::Member => return Occupant::Member(first),
             NodeClass::Dead if dead_member == DeadMember::Accept => return Occupant::Member(first),
-            NodeClass::Dead => {
-                ("a member that is down", format!("bring {id} back, or give the host another address"))
-            }
+            NodeClass::Dead => ("a member that is down", cure_for_address_of_dead_node(id)),
             // The node is marked and empty, but was left running or restarted on its old store. Waiting does
             // not help, because it never stops by itself.
             NodeClass::Leaving if first.is_drained() => {
@@ -432,10 +430,13 @@ impl<'a> Resolver<'a> {
 
     fn refuse_self_replacement(&mut self, hosts: &[HostName], remove: &[NodeId]) {
         for host in hosts {
-            for id in self.hosts.nodes_on(host).into_iter().map(|node| node.id) {
+            for node in self.hosts.nodes_on(host) {
+                let id = node.id;
                 if remove.contains(&id) {
                     let message = format!("{id} cannot be replaced by its own host {host}");
-                    let cure = if self.is_one_by_one {
+                    let cure = if node.class == NodeClass::Dead {
+                        cure_for_address_of_dead_node(id)
+                    } else if self.is_one_by_one {
                         // The node writes until it stops, so the user cannot yet consent to clearing the
                         // files that it will leave.
                         format!(
@@ -482,6 +483,12 @@ impl<'a> Resolver<'a> {
         }
         Change::new(add, remove)
     }
+}
+
+fn cure_for_address_of_dead_node(id: NodeId) -> String {
+    format!(
+        "bring {id} back, or give the host another address; if its store is lost for good, replace it with --gone"
+    )
 }
 
 /// Returns the one known name that differs from `name` in the case of its letters or in one character. `None`

@@ -413,9 +413,11 @@ fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), F
 
     let names = Names::from_observation(observation, &request.inventory);
     // A request that names invalid nodes or hosts has no change to summarize.
-    let title = match change.kind {
-        OperationKind::Nothing if refused => "the request names no possible change".to_owned(),
-        _ => change.summary(|id| names.of_node(*id)),
+    let is_partial = !change.remove.is_empty() && assessment.refusals().any(|f| f.check == "hosts-known");
+    let title = if is_partial || (refused && change.kind == OperationKind::Nothing) {
+        "the request names no possible change".to_owned()
+    } else {
+        change.summary(|id| names.of_node(*id))
     };
 
     // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
@@ -423,8 +425,16 @@ fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), F
     let forecast = &forecast.map(forecast_lines).unwrap_or_default();
     let findings = &with_options(findings, assessment);
     let room = ui.size_to_fit();
-    let checked =
-        Checked { title: &title, findings, commands, forecast, names: &names, verbose: ui.verbose, room };
+    let checked = Checked {
+        title: &title,
+        is_partial,
+        findings,
+        commands,
+        forecast,
+        names: &names,
+        verbose: ui.verbose,
+        room,
+    };
 
     // After a forecast, reserve lines for the `plan` command that `check` prints.
     let reserved = if forecast.is_empty() { 1 } else { 4 };

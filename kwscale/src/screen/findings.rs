@@ -10,10 +10,14 @@ use crate::terminal::text::{Size, fits};
 const INFO_EVIDENCE: usize = 2;
 /// The last line of truncated evidence. It has no count, which could be mistaken for a number of ranges.
 pub(crate) const MORE_EVIDENCE: &str = "and more: --verbose shows it";
+/// The checks that explain why a name in a request cannot be used.
+const CHECKS_OF_NAMES: [&str; 3] = ["hosts-known", "targets-known", "host-alias"];
 
 pub(crate) struct Checked<'a> {
     /// The change, in a few words.
     pub(crate) title: &'a str,
+    /// Hosts of the request could not be used, so most findings judge a removal that nobody has asked for.
+    pub(crate) is_partial: bool,
     pub(crate) findings: &'a [Finding],
     /// Commands that may help.
     pub(crate) commands: &'a [String],
@@ -72,7 +76,7 @@ impl Checked<'_> {
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
         let mut findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
         let total = findings.len();
-        findings.retain(|finding| self.verbose || !self.only_repeats_another(finding));
+        findings.retain(|finding| self.verbose || !self.only_follows_from_another(finding));
 
         // Omit findings for lack of room only after all evidence has been omitted.
         let room = if evidence == 0 { self.room } else { None };
@@ -96,8 +100,11 @@ impl Checked<'_> {
         }
     }
 
-    /// Returns `true` for a finding that zones lack nodes, if too few members remain anyway.
-    fn only_repeats_another(&self, finding: &Finding) -> bool {
+    fn only_follows_from_another(&self, finding: &Finding) -> bool {
+        if self.is_partial {
+            return !CHECKS_OF_NAMES.contains(&finding.check.as_str());
+        }
+
         let has_too_few_members =
             |other: &Finding| other.check == "members-remain" && other.severity == Severity::Refuse;
         finding.check == "zone-need" && self.findings.iter().any(has_too_few_members)

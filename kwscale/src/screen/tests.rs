@@ -215,6 +215,7 @@ fn refusal_text(findings: &[Finding], size: Size) -> String {
     let commands = ["kwscale plan replace n4 --with n7 --cluster orders.toml".to_owned()];
     let checked = Checked {
         title: &title,
+        is_partial: false,
         findings,
         commands: &commands,
         forecast: &[],

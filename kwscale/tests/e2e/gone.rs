@@ -65,6 +65,9 @@ fn refusal_suggests_gone(case: &Case, lab: &TestLab<'_>) {
     let refused = lab.kwscale(&["plan", "replace", "n4", "--with", "n5"]).exit(REFUSED);
     refused.says(&["kwscale plan replace n4 --with n5 --gone", "kwscale plan scale-in n4 --gone"]);
 
+    let in_place = lab.kwscale(&["plan", "replace", "n4", "--with", "n4"]).exit(REFUSED);
+    in_place.says(&["if its store is lost for good, replace it with --gone"]);
+
     let removal_and_replacement = 2;
     assert_working_suggestions(case, lab, &["scale-in", "n4"], removal_and_replacement);
 }

@@ -25,6 +25,7 @@ pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     scale_in_below_three_members_is_refused(&lab);
     each_refusal_in_json_has_a_message_and_a_cure(&lab);
     unknown_nodes_and_hosts_are_refused(&lab);
+    replacement_by_an_unknown_host_is_not_shown_as_a_scale_in(&lab);
     member_is_not_added_again(&lab);
 }
 
@@ -55,6 +56,17 @@ fn unknown_nodes_and_hosts_are_refused(lab: &TestLab<'_>) {
     lab.kwscale(&["plan", "scale-in", "n9"]).exit(REFUSED).says(&["n9", "cure"]);
     lab.kwscale(&["plan", "scale-out", "n9"]).exit(REFUSED).says(&["n9", "cure"]);
     lab.kwscale(&["recommission", "99"]).exit(REFUSED).says(&["99"]);
+}
+
+fn replacement_by_an_unknown_host_is_not_shown_as_a_scale_in(lab: &TestLab<'_>) {
+    let refused =
+        lab.kwscale(&["plan", "replace", "n3", "--with", "n9"]).exit(REFUSED).says(&["[hosts-known]"]);
+    assert!(
+        !refused.stdout.contains("scale-in") && !refused.stdout.contains("[members-remain]"),
+        "{refused}"
+    );
+
+    lab.kwscale(&["plan", "replace", "n3", "--with", "n9", "--verbose"]).says(&["[members-remain]"]);
 }
 
 fn member_is_not_added_again(lab: &TestLab<'_>) {
