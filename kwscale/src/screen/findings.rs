@@ -77,6 +77,7 @@ impl Checked<'_> {
         let mut findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
         let total = findings.len();
         findings.retain(|finding| self.verbose || !self.only_follows_from_another(finding));
+        let findings = with_each_cure_once(&findings);
 
         // Omit findings for lack of room only after all evidence has been omitted.
         let room = if evidence == 0 { self.room } else { None };
@@ -109,6 +110,21 @@ impl Checked<'_> {
             |other: &Finding| other.check == "members-remain" && other.severity == Severity::Refuse;
         finding.check == "zone-need" && self.findings.iter().any(has_too_few_members)
     }
+}
+
+/// A check that finds the same fault on several hosts gives the same cure for each.
+fn with_each_cure_once(findings: &[&Finding]) -> Vec<Finding> {
+    let mut shown = Vec::new();
+    let mut previous_cure = None;
+    for &finding in findings {
+        let mut copy = finding.clone();
+        if finding.cure.is_some() && finding.cure.as_ref() == previous_cure {
+            copy.cure = Some("as above".to_owned());
+        }
+        previous_cure = finding.cure.as_ref();
+        shown.push(copy);
+    }
+    shown
 }
 
 /// Returns a line such as "2 more warnings: --verbose shows them". It says "more" only if some were shown.

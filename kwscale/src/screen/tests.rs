@@ -240,6 +240,17 @@ fn refusal_with_many_findings_matches_snapshots() {
     assert_screen("refusal_for_many_reasons", |size| refusal_text(&many, size));
 }
 
+#[test]
+fn cure_that_several_hosts_share_is_printed_once() {
+    let refusal = |message, cure| Finding::new("host-certificates", Severity::Refuse, message).cure(cure);
+    let findings = [refusal("n7", "issue them"), refusal("n8", "issue them"), refusal("n9", "renew them")];
+
+    let text = refusal_text(&findings, Size { columns: 80, lines: 24 });
+
+    let cures = Vec::from_iter(text.lines().filter_map(|line| line.trim().strip_prefix("cure: ")));
+    assert_eq!(cures, ["issue them", "as above", "renew them"]);
+}
+
 fn names_of_five_members() -> Names {
     Names::from_observation(&five_live_members(), &a_plan("lab/plan-scale-in.json").request.inventory)
 }

@@ -227,8 +227,11 @@ pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
                 found.push(only_copy_problem(cx, host, &key).evidence(lines));
             }
         }
+    }
 
-        if has_node_file(facts) && !others.iter().any(|(_, other)| will_have_node_file(cx, other)) {
+    let node_file_stays = others.iter().any(|(_, other)| will_have_node_file(cx, other));
+    for host in leaving_hosts(cx) {
+        if !node_file_stays && cx.host_facts(host).is_some_and(has_node_file) {
             let message = format!("host {host} leaves, and no other known host has {NODE_FILE}");
             let cure = cure_for_last_node_file(cx);
             found.push(Problem::new(message).cure(cure).retry(retry_when_changed()));
