@@ -75,10 +75,14 @@ pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
     fleet.configure_db(5);
     // As with a mounted disk, the store exists and belongs to root.
     fleet.root("db5", "mkdir -p /var/lib/kaiwudb/lost+found");
+    // Large enough to be copied in two actions.
+    fleet.share_library(66 << 20);
+    fleet.root_on_members("cp /run/kwdb-lab/library /usr/lib/libkwdbts2.so");
 
     undo_restores_db5_after_a_kill_in_any_action(&fleet);
     foreign_files_are_not_overwritten(&fleet);
     db5_replaces_the_lost_db1(&fleet);
+    fleet.root("db5", "cmp /usr/lib/libkwdbts2.so /run/kwdb-lab/library");
 }
 
 fn undo_restores_db5_after_a_kill_in_any_action(fleet: &Fleet<'_>) {

@@ -153,16 +153,18 @@ impl<'a> Fleet<'a> {
             install(&script(name), name);
         }
 
-        // Large enough to be copied in two actions.
-        let pattern = Vec::from_iter(0..251_u8);
-        let library = pattern.repeat((66 << 20) / pattern.len());
-        fs::write(self.shared("library"), library).unwrap();
+        self.share_library(1 << 20);
 
         let simulated = r#"#!/bin/sh
 KWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwdb-lab exec /run/kwdb-lab/kwbase "$@"
 "#;
         fs::write(self.shared("simulated"), simulated).unwrap();
         install(&self.case.real.clone().unwrap_or_else(|| self.shared("simulated")), "program");
+    }
+
+    fn share_library(&self, bytes: usize) {
+        let pattern = Vec::from_iter(0..251_u8);
+        fs::write(self.shared("library"), pattern.repeat(bytes / pattern.len())).unwrap();
     }
 
     /// Starts the simulator alone, without the hosts that a `Lab` would make.
