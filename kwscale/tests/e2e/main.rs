@@ -96,9 +96,10 @@ const OWN_PROGRAM: &str = "its image holds the simulator's program alone";
 const OF_THE_SIMULATOR: &str = "it tests the simulator itself";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
-/// Cases that need rows, which simulated nodes do not store.
+/// Cases that need what simulated nodes lack, such as rows.
 const REAL_ONLY: &[Entry] = &[
     real_only("controller_fences_a_node_that_is_cut_off", controller::fences_a_node_that_is_cut_off),
+    real_only("systemd_cures_unreached_member", fleet::cures::unreached_member_gets_its_replicas),
     real_only("scale_in_keeps_time_series_rows", rows::scale_in_keeps_time_series_rows),
 ];
 
@@ -166,6 +167,7 @@ const QUICK: &[Entry] = &[
 const SYSTEMD: &[Entry] = &[
     both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
+    both("systemd_cures_move_all_members", fleet::cures::all_members_move_to_bare_machines),
     both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_wrong_machine_answers", fleet::copies::wrong_machine_answers),
@@ -178,6 +180,7 @@ const SYSTEMD: &[Entry] = &[
     both("systemd_recipe_restarts_every_node_in_turn", fleet::restart::recipe_restarts_every_node_in_turn),
     both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
     both("systemd_joined_but_unreachable", fleet::network::joined_but_unreachable),
+    both("systemd_cures_clone", fleet::cures::clone_becomes_a_new_member),
     both("systemd_listen_address_without_a_host", fleet::network::listen_address_without_a_host),
 ];
 
