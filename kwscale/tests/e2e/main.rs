@@ -96,10 +96,14 @@ const OWN_PROGRAM: &str = "its image holds the simulator's program alone";
 const OF_THE_SIMULATOR: &str = "it tests the simulator itself";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
-/// Cases that need what simulated nodes lack, such as rows.
+/// Cases that need what simulated nodes lack, such as rows, or that confirm a simulated test.
 const REAL_ONLY: &[Entry] = &[
     real_only("controller_fences_a_node_that_is_cut_off", controller::fences_a_node_that_is_cut_off),
     real_only("systemd_cures_unreached_member", fleet::cures::unreached_member_gets_its_replicas),
+    real_only(
+        "close_and_one_stop_wait_until_the_ranges_have_shrunk",
+        middle::close_and_one_stop_wait_until_the_ranges_have_shrunk,
+    ),
     real_only("scale_in_keeps_time_series_rows", rows::scale_in_keeps_time_series_rows),
 ];
 

@@ -2,10 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use kwdb_scale::{Change, Cluster};
+use kwdb_scale_core::execute::StopReason;
+use kwdb_scale_core::rows::{Query, Rows};
 use rustix::process::Signal;
 
-use crate::support::{Case, NEEDS_PERSON, REFUSED, Running, STOPPED, TestLab, USAGE};
+use crate::support::{Case, NEEDS_PERSON, REFUSED, Running, STOPPED, TestLab, USAGE, run};
 
 /// Slow enough for the test to interfere while replicas move.
 const SPEED: u32 = 10;
@@ -292,4 +296,39 @@ pub(crate) fn scale_in_finishes_if_the_leaving_node_is_killed(case: &Case) {
     // Its replicas are rebuilt from other nodes, so the scale-in still succeeds.
     running.end(case).exit(0).says(&["removed"]);
     assert_scaled_in(&lab);
+}
+
+pub(crate) fn close_and_one_stop_wait_until_the_ranges_have_shrunk(case: &Case) {
+    const PATIENCE: Duration = Duration::from_secs(600);
+    let lab = case.lab(5, SPEED, RANGES);
+    // Without the admin RPC, ranges drop their replicas at KWDB's own, slow pace.
+    lab.set_control("command-line");
+
+    let scene = async {
+        let cluster = Cluster::open(lab.cluster_file()).await.unwrap();
+        let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+        let operation = cluster.start(plan).await.unwrap();
+        while !lab.status().is_decommissioning(5) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(count_ranges_with_five_voters(&lab).await > 0, "there is nothing to wait for");
+
+        let stop = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            operation.stop().await
+        };
+        let (_, end) = tokio::join!(cluster.close(), stop);
+
+        assert_eq!(end.unwrap_err().reason(), Some(StopReason::Cancelled));
+        assert_eq!(count_ranges_with_five_voters(&lab).await, 0);
+    };
+    run(async { tokio::time::timeout(2 * PATIENCE, scene).await.unwrap() });
+}
+
+/// A range that only moves a replica has four voters for a moment.
+async fn count_ranges_with_five_voters(lab: &TestLab<'_>) -> usize {
+    let facts = Cluster::open(lab.cluster_file()).await.unwrap().ports().facts;
+    let answer = facts.fetch(&lab.listen_addr("n1").as_str().into(), &Query::Ranges).await.unwrap();
+    let Rows::Ranges(ranges) = answer.rows else { unreachable!() };
+    ranges.iter().filter(|range| range.replicas.len() >= 5).count()
 }
