@@ -166,8 +166,13 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
         kill_scale_in_while_redistribution_is_off(case, &lab);
     }
 
-    // No other operation starts while the setting is changed.
-    lab.kwscale(&["apply", &rival_plan, "--yes"]).exit(REFUSED).says(&[REDISTRIBUTION, "--undo"]);
+    // No other operation starts while the setting is changed. The rival's plan is also out of date, and that
+    // refusal names the setting too.
+    lab.kwscale(&["apply", &rival_plan, "--yes"]).exit(REFUSED).says(&[
+        REDISTRIBUTION,
+        "must be restored",
+        "--undo",
+    ]);
 
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["undone"]);
     assert!(!is_redistribution_off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
