@@ -487,7 +487,8 @@ impl<'a> Resolver<'a> {
 
 fn cure_for_address_of_dead_node(id: NodeId) -> String {
     format!(
-        "bring {id} back, or give the host another address; if its store is lost for good, replace it with --gone"
+        "bring {id} back on its own store, or give the host another address; if its store is lost for good, \
+         replace it with --gone"
     )
 }
 

@@ -253,7 +253,10 @@ fn cure_for_last_node_file(cx: &Context<'_>) -> String {
     } else {
         "a host that joins".to_owned()
     };
-    format!("copy {NODE_FILE} and the directory of deploy.sh to {heir}, so that the script can still be run")
+    format!(
+        "copy the directory of deploy.sh to {heir}, and the files that it lacks in /etc/kaiwudb/info, so that the \
+         script can still be run"
+    )
 }
 
 /// An installation copies its model's file. The model is known only while planning, and another check refuses
