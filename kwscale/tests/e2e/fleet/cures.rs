@@ -1,6 +1,6 @@
 //! Cures that need whole machines, followed until the change succeeds.
 
-use super::{Fleet, INSTALL, Layout};
+use super::{Fleet, INSTALL, Layout, with_spare_db4};
 use crate::support::{Case, Out, REFUSED};
 
 const MOVE_ALL: &str = "replace db1 db2 db3 --with db4 db5 db6";
@@ -56,8 +56,7 @@ fn let_db4_issue_certificates(fleet: &Fleet<'_>, plan: Out) {
 }
 
 pub(crate) fn clone_becomes_a_new_member(case: &Case) {
-    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
-    fleet.install_db4();
+    let Some(fleet) = with_spare_db4(case) else { return };
     fleet.configure_db(4);
     // tar exits with 1 if a file changes while it is read.
     fleet.root("db2", "tar -cf /run/kwdb-lab/disk.tar -C /var/lib kaiwudb || [ $? = 1 ]");
@@ -78,9 +77,7 @@ pub(crate) fn clone_becomes_a_new_member(case: &Case) {
 
 /// Simulated nodes get their replicas without a connection, so this needs real ones.
 pub(crate) fn unreached_member_gets_its_replicas(case: &Case) {
-    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
-    fleet.await_members(&[1, 2, 3]);
-    fleet.install_db4();
+    let Some(fleet) = with_spare_db4(case) else { return };
     fleet.edit_unit_of_db4("s/10.77.5.14:26257/10.77.5.14:36257/");
     fleet.append_configuration("[[host]]\nname = \"db4\"\nadvertise_addr = \"10.77.5.14:36257\"");
     fleet.root("db4", "systemctl start kaiwudb");

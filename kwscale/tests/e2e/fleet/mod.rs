@@ -306,6 +306,13 @@ advertise_addr = "10.77.5.1{number}:26257""#
     }
 }
 
+fn with_spare_db4(case: &Case) -> Option<Fleet<'_>> {
+    let fleet = Fleet::up(case, Layout::Bare)?;
+    fleet.install_db4();
+    fleet.await_members(&[1, 2, 3]);
+    Some(fleet)
+}
+
 impl Drop for Fleet<'_> {
     fn drop(&mut self) {
         self.start(&["down"]).end(self.case);

@@ -2,17 +2,10 @@
 
 use kwdb_scale_sim::lab::NO_REPORTS;
 
-use super::{Fleet, Layout};
+use super::with_spare_db4;
 use crate::support::{Case, REFUSED};
 
 const ADD: &str = "scale-out db4 --no-await-balance";
-
-fn with_spare_db4(case: &Case) -> Option<Fleet<'_>> {
-    let fleet = Fleet::up(case, Layout::Bare)?;
-    fleet.install_db4();
-    fleet.await_members(&[1, 2, 3]);
-    Some(fleet)
-}
 
 pub(crate) fn name_is_loopback_or_unknown(case: &Case) {
     const TO_LOOPBACK: &str = "sed -i '/ db4$/s/10.77.5.14/127.0.1.1/' /etc/hosts";
