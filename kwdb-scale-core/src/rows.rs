@@ -607,12 +607,15 @@ pub struct StartFlagsRow {
     /// For each of its stores, the attributes of the store and of the node. Empty if they are unknown.
     #[serde(default)]
     pub attributes: Vec<BTreeSet<String>>,
+    /// The port on which its arguments make it listen for other nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listen_port: Option<u16>,
 }
 
 impl StartFlagsRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, flags: Fact<SharedFlags>) -> Self {
-        Self { node_id, flags, store: None, ts_store: None, attributes: Vec::new() }
+        Self { node_id, flags, store: None, ts_store: None, attributes: Vec::new(), listen_port: None }
     }
 }
 

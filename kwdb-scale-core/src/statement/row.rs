@@ -9,7 +9,7 @@ use crate::rows::{
     RangeKind, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow,
     StoreRow, StreamRow, ZoneRow,
 };
-use crate::start_command::{Arguments, SharedFlags};
+use crate::start_command::{Arguments, ListenFlags, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
 
 pub(super) fn parse_cluster(cells: &Cells<'_>) -> Result<ClusterRow, StatementError> {
@@ -345,6 +345,7 @@ pub(super) fn parse_start_flags(cells: &Cells<'_>) -> Result<StartFlagsRow, Stat
         store: first("store"),
         ts_store: first("ts-store"),
         attributes: arguments.attributes(),
+        listen_port: ListenFlags::of_unit(&args).map(|flags| flags.rpc_port()),
     })
 }
 
@@ -359,6 +360,9 @@ fn start_arguments(row: &StartFlagsRow) -> Option<Vec<String>> {
     let mut args = row.flags.known()?.command();
     if let Some(store) = &row.store {
         args.push(format!("--store={store}"));
+    }
+    if let Some(port) = row.listen_port {
+        args.push(format!("--listen-addr=:{port}"));
     }
     if let Some(ts_store) = &row.ts_store {
         args.push(format!("--ts-store={ts_store}"));

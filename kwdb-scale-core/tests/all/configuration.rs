@@ -2,9 +2,11 @@
 
 use kwdb_scale_core::assess::{Severity, check_configuration};
 use kwdb_scale_core::details::{ConfiguredHost, Details};
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::InventoryHost;
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::rows::StartFlagsRow;
+use kwdb_scale_core::topology::{Address, NodeId};
 
 use crate::support::{Cluster, assess_declared, checks_with, host, scale_in};
 
@@ -152,20 +154,24 @@ fn a_client_certificate_that_expires_within_a_week_is_a_warning() {
 #[test]
 fn empty_member_that_listens_on_another_port_than_it_advertises_is_named() {
     let mut cluster = Cluster::new(4);
-    let is_named = |cluster: &Cluster, listens: &str| {
+    let is_named = |cluster: &Cluster, listen_port: Option<u16>| {
         let mut configured = ConfiguredHost::default();
-        configured.listen_address = Some(Address::new(listens));
+        configured.listen_address = Some(Address::new(":46257"));
+        let mut reported = StartFlagsRow::new(NodeId(4), Fact::unknown("not needed"));
+        reported.listen_port = listen_port;
         let mut details = Details::default();
         details.configuration.hosts.insert(host(4), configured);
+        details.start_flags = Some(Fact::Known(vec![reported]));
 
         let mut observation = cluster.observe();
         observation.hosts.clear();
         let found = check_configuration(&observation, &details, &cluster.request(scale_in(&[4])));
         found.iter().any(|finding| finding.check == "members-reached")
     };
-    assert!(!is_named(&cluster, ":36257"), "its replicas prove that the port is forwarded");
+    assert!(!is_named(&cluster, Some(36257)), "its replicas prove that the port is forwarded");
 
     cluster.empty(4);
-    assert!(is_named(&cluster, ":36257"));
-    assert!(!is_named(&cluster, ":26257"));
+    assert!(is_named(&cluster, Some(36257)));
+    assert!(!is_named(&cluster, Some(26257)));
+    assert!(!is_named(&cluster, None), "the configuration is no evidence");
 }

@@ -197,6 +197,7 @@ impl Cluster {
         for member in &self.members {
             let Some(process) = self.processes.get(member.process as usize) else { continue };
             let mut row = StartFlagsRow::new(member.id, Fact::Known(process.flags.clone()));
+            row.listen_port = member.address.port();
             // All stores of a simulated node have the same attributes, so one entry stands for them.
             row.attributes = vec![self.attributes.get(&member.address).cloned().unwrap_or_default()];
             rows.push(row);

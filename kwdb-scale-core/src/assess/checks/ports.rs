@@ -7,7 +7,7 @@ use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Machine};
 use crate::observation::Node;
 use crate::start_command::ListenFlags;
-use crate::topology::{Address, HostName, NodeClass, PORT};
+use crate::topology::{Address, HostName, NodeClass};
 
 fn flags_of_unit(facts: &HostFacts) -> Option<&ListenFlags> {
     facts.setup.listen_flags.as_ref().filter(|flags| flags.are_of_unit)
@@ -184,13 +184,14 @@ pub(super) fn find_unreached_members(cx: &Context<'_>) -> Vec<Problem> {
             && listens != advertised
         {
             let message = format!(
-                "{} has no replica, and seems to listen on port {listens}; unless port {advertised} is forwarded, \
+                "{} has no replica, and was started to listen on port {listens}; unless port {advertised} is forwarded, \
                  no member can reach it",
                 name(node)
             );
             let cure = format!(
-                "end its process with kill -9, and start it on its store with --listen-addr=0.0.0.0:{advertised}; \
-                 it keeps its id; give its host that listen_addr too"
+                "test port {advertised} from another member; only if nothing answers there, end the node's process \
+                 with kill -9, and start it on its store with --listen-addr=0.0.0.0:{advertised}; it keeps its id; \
+                 give its host that listen_addr too"
             );
             found.push(Problem::new(message).cure(cure));
         }
@@ -198,14 +199,14 @@ pub(super) fn find_unreached_members(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Goes by the node's process if its host was inspected, and otherwise by the configuration.
+/// Goes only by the arguments that the node has reported, because a unit need not follow the configuration.
 fn listen_port_of_member(cx: &Context<'_>, node: &Node) -> Option<u16> {
-    let host = cx.hosts.host_of(node)?;
-    let process = cx.host_facts(host).and_then(|facts| facts.process_at(node.address.known()?));
-    let address = match process {
-        Some(process) if process.container.is_some() => return None,
-        Some(process) => process.listen_addr.as_ref(),
-        None => cx.configuration()?.hosts.get(host)?.listen_address.as_ref(),
-    };
-    Some(address.and_then(Address::port).unwrap_or(PORT))
+    let facts = cx.hosts.host_of(node).and_then(|host| cx.host_facts(host));
+    let process = facts.and_then(|facts| facts.process_at(node.address.known()?));
+    if process.is_some_and(|process| process.container.is_some()) {
+        return None;
+    }
+
+    let rows = cx.details?.start_flags.as_ref()?.known()?;
+    rows.iter().find(|row| row.node_id == node.id)?.listen_port
 }

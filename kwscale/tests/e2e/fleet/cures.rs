@@ -90,8 +90,9 @@ pub(crate) fn unreached_member_gets_its_replicas(case: &Case) {
     fleet.edit_unit_of_db4(&format!("s/--listen-addr=[^ ]*/{flag}/"));
     fleet.root("db4", "systemctl restart kaiwudb");
 
-    // The configuration still has the old port, so only a replica ends the warning.
-    case.until("db4 has a replica", 120, || !is_named());
+    case.until("db4 has a replica", 120, || {
+        fleet.ops("kwscale status --format json").json()["nodes"][3]["replicas"].as_u64() > Some(0)
+    });
     fleet.await_members(&[1, 2, 3, 4]);
     assert!(!is_named());
 }
