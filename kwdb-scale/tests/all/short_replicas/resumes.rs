@@ -36,6 +36,9 @@ impl Plant {
     /// Expects a stop that advises a rewrite, and follows that advice to the end.
     async fn rewrite_and_resume(&self, stopped: &Stopped) {
         assert!(stopped.reason().unwrap().is_resumable(), "{stopped}");
+        // The guide's table of retries relies on this warning.
+        let is_short = |warning: &Warning| warning.kind == WarningKind::ShortReplica;
+        assert!(stopped.warnings().iter().any(is_short), "{stopped}");
         let cures = &stopped.outlook().cures;
         let [Cure::Person(advice), Cure::Resume(_), ..] = &cures[..] else { panic!("{cures:?}") };
         assert!(advice.starts_with("rewrite the rows") && advice.ends_with("then resume"), "{advice}");
