@@ -17,7 +17,7 @@ pub(super) struct ClonedHost<'a> {
 }
 
 impl<'a> ClonedHost<'a> {
-    /// Its cure deletes the store, so this returns `None` if the two hosts may see one and the same directory.
+    /// Its cure takes the store away, so this returns `None` if the two hosts may see one and the same directory.
     pub(super) fn find(cx: &Context<'a>, facts: &'a HostFacts) -> Option<Self> {
         let node = facts.stores.iter().find_map(|store| node_of(cx.obs, store))?;
         let (original, _) = own_first_store(cx, node)?;
@@ -46,8 +46,8 @@ impl<'a> ClonedHost<'a> {
             _ => "end any kwbase with kill -9".to_owned(),
         };
         format!(
-            "keep {} on host {}; on host {} alone, {end}, and never stop the copy gracefully; then empty {} \
-             there, and plan again",
+            "keep {} on host {}; on host {} alone, {end}, and never stop the copy gracefully; then move the files \
+             in {} aside there, and plan again",
             self.node,
             self.original,
             self.facts.host,

@@ -59,7 +59,7 @@ fn used_ports_cure(facts: &HostFacts) -> String {
              may be using these ports"
         )
     } else {
-        format!("stop that program, or give the node other ports {place}")
+        format!("find out what listens there, and free the ports or give the node others {place}")
     }
 }
 

@@ -159,8 +159,8 @@ fn doubts(rows: &Comparison) -> Vec<String> {
         // `AlterLifetime` records milliseconds, whatever the table's unit (ts_engine.cpp).
         lines.push(format!(
             "the retention of {} may be the cause: if ALTER TABLE has set it on timestamps in micro- or \
-             nanoseconds, only nodes that joined later hide expired rows; then repeat that ALTER TABLE, and \
-             DELETE the expired rows",
+             nanoseconds, only nodes that joined later hide expired rows; then repeat that ALTER TABLE \
+             before you rewrite the rows",
             name_tables(expiring)
         ));
     }
@@ -210,7 +210,11 @@ fn advise_removal(cx: &Context<'_>, short: &[ShortReplica], node: NodeId) -> (Op
     // copy the short one. Its node must then be down before the new one joins.
     let new_hosts = 1;
     if joins_add_replicas(cx, short, new_hosts) {
-        ways.push(format!("end its process with kill -9, and plan `replace {} --with HOST --gone`", node.0));
+        let id = node.0;
+        ways.push(format!(
+            "if `ok-to-stop {id}` says yes, end its process with kill -9, keep its store, and plan `replace {id} \
+             --with HOST --gone`"
+        ));
     } else {
         ways.push(format!("plan `replace {} --with HOST --redistribution off-during`", node.0));
         remedies.push(Remedy::ReplaceShort(node));

@@ -154,8 +154,8 @@ fn nonempty_store_problem(
         None if cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host)) => {
             MOVE_CORRUPT_STORE.to_owned()
         }
-        None => "find out whose data it is; clear the directory yourself if it is no longer needed, or name \
-                 an empty one"
+        None => "find out whose data it is; move the files aside yourself if no node needs them, or name \
+                 an empty directory"
             .to_owned(),
     };
     Problem::new(format!("store {} of host {host} holds a node's files", store.path))
@@ -306,7 +306,7 @@ fn unclearable_store_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf
             Problem::new(format!(
                 "{path} of host {host} leads to {real}; the target of a link is never cleared"
             ))
-            .cure(format!("empty {real} yourself, and plan again without --wipe-old-data")),
+            .cure(format!("name {real} as the store, so that it can be checked, and plan again")),
         );
     }
     found
@@ -338,7 +338,7 @@ fn ownership_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
              is unknown",
             ownerless.join(", ")
         );
-        let cure = "find out whose data it is, and clear the directory yourself if it is no longer needed";
+        let cure = "find out whose data it is, and move the files aside yourself if no node needs them";
         found.push(Problem::new(message).cure(cure));
     }
     found
@@ -427,7 +427,7 @@ fn move_obstacle(cx: &Context<'_>, host: &HostName, store: &StoreFacts) -> Optio
     let path = &store.path;
     if is_mounted(cx.obs, host, store) {
         let message = format!("{path} of host {host} is a mount point, and cannot be moved aside as a whole");
-        return Some((message, "clear it yourself once it is unused"));
+        return Some((message, "move its files away yourself once it is unused"));
     }
     if !store.unmovable {
         return None;

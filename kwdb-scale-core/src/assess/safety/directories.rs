@@ -40,7 +40,7 @@ pub(crate) fn directory_objections(
         Fact::Unknown(why) => found.push((
             format!("whether a process uses {paths} of host {name} is unknown: {why}"),
             "set sudo = true for the host if its login is not root; otherwise check on the machine that \
-             no process has files open there, and clear it by hand",
+             no process has files open there, and move its files aside",
         )),
         Fact::Known(users) => found.extend(users.iter().map(|user| {
             let is_node_with_data_there = user.lives_on_it();
@@ -98,8 +98,8 @@ fn other_owner_objection(
     if let Some(node) = other_node {
         let message =
             format!("{path} of host {name} belongs to {}, which is {}", node.id, describe_class(node));
-        let cure = "leave it alone, and keep that node; if its own host has its store too, this is a copy, as on a \
-                    cloned machine: end any process on it with kill -9, and empty it by hand";
+        let cure = "leave it alone, and keep that node; this is its own store, a shared disk, or a copy on a \
+                    cloned machine: see \"A cloned machine\" in docs/machines.md";
         return Some((message, cure));
     }
     if at_address.iter().any(|node| nodes.contains(&node.id)) {

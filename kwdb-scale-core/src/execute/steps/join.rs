@@ -36,7 +36,7 @@ use crate::rows::{NodeRow, Query};
 use crate::topology::{Address, HostName, NodeId, RangeId, StartMode};
 
 const CLEAR_STORE_ADVICE: &str =
-    "clear the new store if this start created its files and no process uses them";
+    "if status lists no new node there, and no process uses the new store, move its files aside";
 
 /// Returns a poll of the members. Before the start it also inspects the host (`inspects_host`). Once the node
 /// is live, it reads the health of the ranges and asks the node itself (`reads_health`).

@@ -157,8 +157,8 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
         let diagnosis = sickness::diagnosis_of(ctx, node).describe(&[&name]);
         let text = format!(
-            "{diagnosis}; it is empty, so end the process at {address} with kill -9, or switch its machine off and \
-             resume this operation with --gone"
+            "{diagnosis}; it is empty, so if the process at {address} is the kwbase of its store, end that with \
+             kill -9; or switch its machine off, and resume this operation with --gone"
         );
         ctx.warn(Warning::new(WarningKind::NodeDown, text).with_node(node));
 

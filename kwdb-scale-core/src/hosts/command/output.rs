@@ -163,8 +163,8 @@ impl StartFailure {
     pub fn advice(&self) -> String {
         match self {
             Self::StartMode { is, should } => format!(
-                "the node was started with {is} but the cluster runs with {should}: empty the store, \
-                 then start with {should}"
+                "the node was started with {is} but the cluster runs with {should}: start it with \
+                 {should}, and name an empty directory as the store"
             ),
             Self::PortInUse { flag: Some(flag) } => {
                 format!("the port of {flag} is in use: check what listens there, or change {flag}")

@@ -61,7 +61,7 @@ fn an_old_store_that_is_a_mount_point_may_have_its_files_deleted_but_not_be_move
 
     mount_old_store_at(&mut scene, "/data/n5");
     let text = store_objections(&scene, OLD_HOST, OldData::MoveAside);
-    assert_contains_all(&text, &["/data/n5 of host h5 is a mount point", "delete", "clear it yourself"]);
+    assert_contains_all(&text, &["/data/n5 of host h5 is a mount point", "delete", "files away yourself"]);
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
 }
 
@@ -97,7 +97,7 @@ fn an_old_store_that_is_a_symbolic_link_is_left_for_the_operator_to_clear() {
 
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let text = store_objections(&scene, OLD_HOST, old_data);
-        assert_contains_all(&text, &["/data/n5 of host h5 leads to /big/n5", "empty /big/n5 yourself"]);
+        assert_contains_all(&text, &["/data/n5 of host h5 leads to /big/n5", "name /big/n5 as the store"]);
         assert!(!suggests_clearing(&text), "{text}");
     }
     let text = store_objections(&scene, OLD_HOST, NO_CLEARING_REQUESTED);
@@ -351,7 +351,7 @@ fn objections_for_each_old_data_option(change: fn(&mut Cluster)) -> [String; 3] 
 #[test]
 fn advises_the_operator_to_clear_a_store_that_no_node_uses() {
     let unused = objections_for_each_old_data_option(|_| {});
-    assert!(unused.iter().all(|text| text.contains("clear the directory yourself")), "{unused:?}");
+    assert!(unused.iter().all(|text| text.contains("move the files aside yourself")), "{unused:?}");
 }
 
 #[test]

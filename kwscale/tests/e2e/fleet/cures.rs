@@ -65,10 +65,10 @@ pub(crate) fn clone_becomes_a_new_member(case: &Case) {
     let refusal = fleet
         .ops("kwscale check scale-out db4")
         .exit(REFUSED)
-        .says(&["a copy of node 2", "empty /var/lib/kaiwudb"]);
+        .says(&["a copy of node 2", "/var/lib/kaiwudb aside"]);
     let cure = refusal.excerpt("systemctl kill", "--now kaiwudb");
     fleet.start(&["run", "db4", &cure]).end(case).exit(0);
-    fleet.root("db4", "find /var/lib/kaiwudb -mindepth 1 -delete");
+    fleet.root("db4", "mkdir /var/lib/copy && mv /var/lib/kaiwudb/* /var/lib/copy");
 
     fleet.plan("scale-out db4 --no-await-balance");
     fleet.ops("kwscale apply plan.json --yes").exit(0);
