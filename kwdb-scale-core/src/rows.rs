@@ -124,6 +124,9 @@ pub enum Query {
     },
     /// The ids of the time-series tables whose rows expire, from `kwdb_internal.kwdb_retention`.
     Retentions,
+    /// The columns and tags of every time-series table in this database, from `information_schema.columns`
+    /// and `kwdb_internal.kwdb_attributes`. Those of a table are in their order, so its timestamp is first.
+    Columns(String),
 }
 
 impl Query {
@@ -143,6 +146,7 @@ impl Query {
                 | Self::Connections
                 | Self::RowCounts { .. }
                 | Self::Retentions
+                | Self::Columns(_)
         )
     }
 }
@@ -192,6 +196,8 @@ pub enum Rows {
     RowCounts(Vec<RowCountRow>),
     /// Answer to [`Query::Retentions`].
     Retentions(Vec<u64>),
+    /// Answer to [`Query::Columns`].
+    Columns(Vec<ColumnRow>),
 }
 
 impl Rows {
@@ -483,6 +489,35 @@ impl RowCountRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, rows: u64) -> Self {
         Self { node_id, rows }
+    }
+}
+
+/// See [`Query::Columns`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ColumnRow {
+    /// The table.
+    pub table_id: u64,
+    /// The name of the column or tag.
+    pub name: String,
+    /// Its type, such as `FLOAT8` or `VARCHAR(30)`.
+    pub sql_type: String,
+    /// `true` if it is a primary tag.
+    pub is_primary_tag: bool,
+    /// The number of days in a partition of the table.
+    pub partition_days: Option<u32>,
+}
+
+impl ColumnRow {
+    /// Creates the row of a column, or of a tag that is not primary.
+    pub fn new(table_id: u64, name: impl Into<String>, sql_type: impl Into<String>) -> Self {
+        Self {
+            table_id,
+            name: name.into(),
+            sql_type: sql_type.into(),
+            is_primary_tag: false,
+            partition_days: None,
+        }
     }
 }
 

@@ -8,8 +8,8 @@
 //! The result therefore contains the clock even if no rows match, in which case the column `present` is NULL.
 //! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.2.1 (CockroachDB 20.1). All
 //! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings`, the
-//! ids in `system.zones`, `SHOW DISTRIBUTION` and `get_range_count`. All except [`Query::Cluster`] and
-//! [`Query::RowCounts`] require the admin role.
+//! ids in `system.zones`, `information_schema`, `SHOW DISTRIBUTION`, `SHOW CREATE DATABASE` and
+//! `get_range_count`. All except [`Query::Cluster`] and [`Query::RowCounts`] require the admin role.
 //!
 //! `kwdb_internal.ranges` is never used, because it contacts every leaseholder and hangs on an unavailable
 //! range. `ranges_no_leases` scans only the meta ranges. It lists learners and voters, including the incoming
@@ -120,6 +120,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Statements => "statements",
         Query::Connections => "connections",
         Query::Retentions => "retentions",
+        Query::Columns(_) => "columns",
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
         Query::RowCounts { .. } => "rows of replicas",
@@ -200,6 +201,9 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
         Query::RowCounts { .. } => &["server_time", "present", "node_id", "row_count"],
         Query::Retentions => &["server_time", "present", "table_id"],
+        Query::Columns(_) => {
+            &["server_time", "present", "table_id", "name", "sql_type", "is_primary_tag", "partition_days"]
+        }
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
@@ -277,6 +281,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Statements => (SELECT_STATEMENTS.to_owned(), "r.node_id"),
         Query::Connections => (SELECT_CONNECTIONS.to_owned(), "r.node_id"),
         Query::Retentions => (SELECT_RETENTIONS.to_owned(), "r.table_id"),
+        Query::Columns(database) => (select_columns(database), "r.table_id, r.ordinal_position"),
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
         Query::Blocks(database) => (select_blocks(database), "r.node_id"),
         Query::RowCounts { range, nodes } => (select_row_counts(*range, nodes), "r.node_id"),
@@ -466,6 +471,21 @@ fn select_blocks(database: &str) -> String {
     )
 }
 
+fn select_columns(database: &str) -> String {
+    let name = literal(database);
+    let database = identifier(database);
+    format!(
+        "SELECT true AS present, t.table_id, c.ordinal_position, c.column_name AS name, \
+         c.kwdb_sql_type AS sql_type, c.column_name = ANY (t.primary_tags) AS is_primary_tag, d.partition_days \
+         FROM {database}.information_schema.columns AS c \
+         JOIN (SELECT table_id, table_name, array_agg(tag_name) AS primary_tags \
+         FROM kwdb_internal.kwdb_attributes WHERE db_name = {name} AND is_primary \
+         GROUP BY table_id, table_name) AS t ON t.table_name = c.table_name AND c.table_schema = 'public' \
+         CROSS JOIN (SELECT substring(create_statement, 'partition interval ([0-9]+)d') AS partition_days \
+         FROM [SHOW CREATE DATABASE {database}]) AS d"
+    )
+}
+
 fn select_row_counts(RangeId(range): RangeId, nodes: &[NodeId]) -> String {
     let nodes = format_id_array(nodes.iter().map(|node| node.0));
     format!(
@@ -550,6 +570,10 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         candidates.push(Query::RowCounts { range: RangeId(range), nodes });
     }
 
+    if let Some((_, rest)) = text.split_once("WHERE db_name = ") {
+        candidates.extend(split_first_literal(rest).map(|(database, _)| Query::Columns(database)));
+    }
+
     if let Some((_, rest)) = text.split_once("FROM DATABASE \"")
         && let Some((database, _)) = rest.rsplit_once('"')
     {
@@ -608,6 +632,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),
         Query::RowCounts { .. } => Rows::RowCounts(table.parse_rows(row::parse_row_count)?),
         Query::Retentions => Rows::Retentions(table.parse_rows(|cells| cells.required_number("table_id"))?),
+        Query::Columns(_) => Rows::Columns(table.parse_rows(row::parse_column)?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
         Query::Connections => Rows::Connections(table.parse_rows(row::parse_connections)?),
         Query::Statements => Rows::Statements(table.parse_rows(row::parse_statements)?),
@@ -682,6 +707,7 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
         (Query::RowCounts { .. }, Rows::RowCounts(rows)) => rows.iter().map(row::row_count_cells).collect(),
+        (Query::Columns(_), Rows::Columns(rows)) => rows.iter().map(row::column_cells).collect(),
         (Query::Retentions, Rows::Retentions(ids)) => {
             ids.iter().map(|id| vec![Some(id.to_string())]).collect()
         }

@@ -5,9 +5,9 @@ use super::StatementError;
 use super::cell::{self, Cells};
 use crate::fact::Fact;
 use crate::rows::{
-    AbandonedRow, BlocksRow, ClusterRow, ConnectionsRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow,
-    RangeKind, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow,
-    StoreRow, StreamRow, ZoneRow,
+    AbandonedRow, BlocksRow, ClusterRow, ColumnRow, ConnectionsRow, JobRow, LeaseRow, LivenessRow, MoveRow,
+    NodeRow, RangeKind, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow, StartFlagsRow,
+    StatementsRow, StoreRow, StreamRow, ZoneRow,
 };
 use crate::start_command::{Arguments, ListenFlags, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -249,6 +249,26 @@ pub(super) fn parse_row_count(cells: &Cells<'_>) -> Result<RowCountRow, Statemen
 
 pub(super) fn row_count_cells(row: &RowCountRow) -> Vec<Option<String>> {
     vec![Some(row.node_id.0.to_string()), Some(row.rows.to_string())]
+}
+
+pub(super) fn parse_column(cells: &Cells<'_>) -> Result<ColumnRow, StatementError> {
+    Ok(ColumnRow {
+        table_id: cells.required_number("table_id")?,
+        name: cells.required("name")?.to_owned(),
+        sql_type: cells.required("sql_type")?.to_owned(),
+        is_primary_tag: cells.bool("is_primary_tag")? == Some(true),
+        partition_days: cells.number("partition_days")?,
+    })
+}
+
+pub(super) fn column_cells(row: &ColumnRow) -> Vec<Option<String>> {
+    vec![
+        Some(row.table_id.to_string()),
+        Some(row.name.clone()),
+        Some(row.sql_type.clone()),
+        Some(row.is_primary_tag.to_string()),
+        row.partition_days.map(|days| days.to_string()),
+    ]
 }
 
 pub(super) fn parse_abandoned(cells: &Cells<'_>) -> Result<AbandonedRow, StatementError> {

@@ -3,7 +3,9 @@
 //! KWDB does not sync its time-series files, so a replica can lack rows after a power cut. Raft does not
 //! notice.
 
-use kwdb_scale_core::rows::{RangeKind, RowCountRow};
+use std::collections::BTreeSet;
+
+use kwdb_scale_core::rows::{ColumnRow, RangeKind, RowCountRow};
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 use kwdb_scale_core::version::Version;
 
@@ -31,8 +33,9 @@ impl Cluster {
         }
     }
 
-    /// Runs `INSERT INTO table SELECT * FROM table` through `gateway`. Each range is read from one replica,
-    /// and if that has the rows, all replicas have them afterwards.
+    /// Runs the `INSERT` of a rewrite through `gateway`. Each range is read from one replica, and if that has
+    /// the rows, all replicas have them afterwards. KWDB needs about three times as many rounds, because its
+    /// second scan must also read a replica that lacks them.
     ///
     /// # Errors
     /// Fails if there is no such table, or if the query crashes the gateway.
@@ -105,6 +108,24 @@ impl Cluster {
             }
         }
         replicas
+    }
+
+    /// Gives every time-series table the same columns, of which the last was added after the tag.
+    pub(super) fn column_rows(&self, database: &str) -> Vec<ColumnRow> {
+        let series = self.ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries);
+        let ranges = series.map(|range| self.range_row(range));
+        let in_database = ranges.filter(|range| range.database.as_deref() == Some(database));
+
+        let mut rows = Vec::new();
+        for table in BTreeSet::from_iter(in_database.filter_map(|range| range.table_id)) {
+            for (name, sql_type) in [("ts", "TIMESTAMPTZ(3)"), ("device", "INT4"), ("reading", "FLOAT8")] {
+                let mut row = ColumnRow::new(table, name, sql_type);
+                row.is_primary_tag = name == "device";
+                row.partition_days = Some(10);
+                rows.push(row);
+            }
+        }
+        rows
     }
 
     /// Answers `get_range_count` for each node.

@@ -54,6 +54,7 @@ impl Cluster {
             Query::Abandoned => self.abandoned_rows(),
             // No simulated row expires.
             Query::Retentions => Rows::Retentions(Vec::new()),
+            Query::Columns(database) => Rows::Columns(self.column_rows(database)),
             Query::Zones => Rows::Zones(self.zone_rows()),
             Query::Jobs => self.unfinished_job_rows(),
             Query::Connections => self.connection_rows(),
