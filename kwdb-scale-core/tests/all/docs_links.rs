@@ -1,4 +1,4 @@
-//! Tests that every link between the manual's pages points to an existing file and heading.
+//! Tests the links and the statements of the manual.
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -83,5 +83,19 @@ fn commands_for_operators_are_on_the_practice_page() {
                 assert!(practice.lines().any(|line| line == command), "{page}: {command}");
             }
         }
+    }
+}
+
+/// Without names, KWDB swaps values in a table that has gained a column.
+#[test]
+fn every_insert_in_the_docs_names_its_columns() {
+    let pages = pages(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    let text = String::from_iter(pages.iter().map(|page| fs::read_to_string(page).unwrap()));
+    let inserts = Vec::from_iter(text.lines().filter_map(|line| line.trim().strip_prefix("INSERT INTO ")));
+
+    assert!(!inserts.is_empty());
+    for insert in inserts {
+        let (_table, rest) = insert.split_once(' ').unwrap();
+        assert!(rest.starts_with('(') && !rest.contains('*'), "{insert}");
     }
 }
