@@ -1,11 +1,17 @@
 //! Compares the rows of time-series replicas.
 
+use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds};
+
 use futures_util::future::BoxFuture;
+use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::rows::{ColumnRow, Query, Rows};
 use kwdb_scale_core::topology::NodeClass;
 use serde::Serialize;
 
@@ -58,15 +64,31 @@ impl Cluster {
     /// See [`observe`](Self::observe). A count that fails is reported in [`Comparison::not_compared`].
     pub async fn compare_rows(
         &self,
+        on_progress: impl FnMut(usize, usize) + Send,
+    ) -> Result<RowStatus, Error> {
+        self.compare_rows_with_window(.., on_progress).await
+    }
+
+    /// Like [`compare_rows`](Self::compare_rows), but the statements of the [rewrite](RowStatus::rewrite) read
+    /// only the rows whose timestamps lie in `window`, such as `start..end`. Use it to cure a large table in
+    /// slices. The comparison still counts all rows.
+    ///
+    /// # Errors
+    /// See [`compare_rows`](Self::compare_rows).
+    pub async fn compare_rows_with_window(
+        &self,
+        window: impl RangeBounds<Timestamp>,
         mut on_progress: impl FnMut(usize, usize) + Send,
     ) -> Result<RowStatus, Error> {
-        self.compare_all_rows(&mut on_progress).await
+        let window = (window.start_bound().cloned(), window.end_bound().cloned());
+        self.compare_all_rows(window, &mut on_progress).await
     }
 
     /// Compares the rows of all time-series replicas without a time limit, and adds the finding that a plan
     /// would have for the result.
     fn compare_all_rows<'a>(
         &'a self,
+        window: (Bound<Timestamp>, Bound<Timestamp>),
         on_progress: OnProgress<'a>,
     ) -> BoxFuture<'a, Result<RowStatus, Error>> {
         Box::pin(async move {
@@ -80,9 +102,22 @@ impl Cluster {
             warnings.retain(|finding| CHECKS.contains(&finding.check.as_str()));
             let finding = warnings.extract_if(.., |finding| finding.check == CHECK).next();
 
-            let rewrite = Rewrite::of(&observation, &comparison);
+            let mut columns = BTreeMap::new();
+            for database in Rewrite::databases(&observation, &comparison) {
+                columns.insert(database, self.read_columns(&observation, database).await);
+            }
+            let rewrite = Rewrite::of(&observation, &comparison, &columns, window);
             Ok(RowStatus { comparison, finding, rewrite, warnings })
         })
+    }
+
+    async fn read_columns(&self, observation: &Observation, database: &str) -> Fact<Vec<ColumnRow>> {
+        let query = Query::Columns(database.to_owned());
+        match self.ports().facts.fetch(&observation.gateway, &query).await.map(|answer| answer.rows) {
+            Ok(Rows::Columns(columns)) => Fact::Known(columns),
+            Ok(_) => Fact::unknown("the answer has rows of another query"),
+            Err(error) => Fact::Unknown(error.chain()),
+        }
     }
 
     pub(crate) async fn compare_rows_with(

@@ -83,8 +83,9 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         #[cfg(feature = "bench")]
         Command::Bench(command) => commands::bench::run(ui, command).await,
 
-        Command::Status { deploy, rows, journal } => {
-            let extras = commands::status::Extras { deploy: *deploy, rows: *rows };
+        Command::Status { deploy, rows, from, to, journal } => {
+            let window = commands::rows::window(*from, *to)?;
+            let extras = commands::status::Extras { deploy: *deploy, rows: *rows, window };
             commands::status::status(ui, global, extras, journal.as_deref()).await
         }
         Command::Observe { output } => commands::observe::observe(ui, global, output.as_deref()).await,

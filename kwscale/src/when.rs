@@ -24,6 +24,14 @@ pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
     })
 }
 
+/// Parses a timestamp, or a local date with or without a time.
+pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
+    let local = || local_zone().to_timestamp(text.parse().ok()?).ok();
+    text.parse().ok().or_else(local).ok_or_else(|| {
+        "expected a date such as 2027-01-02, '2027-01-02 03:00' or 2027-01-02T03:00Z".to_owned()
+    })
+}
+
 /// Parses a timestamp, a duration from `now`, a local date and time, or a time of day, which means its next
 /// occurrence.
 fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {

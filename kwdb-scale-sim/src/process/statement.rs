@@ -151,11 +151,16 @@ fn parse_create_table(rest: &[&str]) -> Option<Statement> {
     Some(Statement::CreateTable { database, table, partitions })
 }
 
-/// Parses `db.table SELECT * FROM db.table`.
+/// Parses `db.table (columns) SELECT columns FROM db.table … NOT EXISTS …`. KWDB also accepts other forms, but
+/// they damage the table.
 fn parse_rewrite(rest: &[&str]) -> Option<Statement> {
     let (database, table, rest) = parse_table_name(rest)?;
-    let (source_database, source, rest) = parse_table_name(rest.strip_prefix(&["select", "*", "from"])?)?;
-    let is_rewrite = source_database == database && source == table && rest.is_empty();
+    let rest = rest.strip_prefix(&["("])?;
+    let (columns, rest) = rest.split_at(rest.iter().position(|token| *token == ")")?);
+    let rest = rest.strip_prefix(&[")", "select"])?.strip_prefix(columns)?;
+    let (source_database, source, rest) = parse_table_name(rest.strip_prefix(&["from"])?)?;
+
+    let is_rewrite = source_database == database && source == table && rest.contains(&"exists");
     is_rewrite.then_some(Statement::Rewrite { database, table })
 }
 

@@ -15,7 +15,7 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, FromArgMatches as _, Parser, Subcommand};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::terminal::Format;
 use request::wait;
@@ -83,6 +83,13 @@ pub(crate) enum Command {
         /// short, and with 3 if some were not compared.
         #[arg(long)]
         rows: bool,
+        /// Let the printed statements rewrite only the rows from this time on, such as '2027-01-02 03:00'. It
+        /// is local time, unless it ends in Z or an offset.
+        #[arg(long, value_name = "TIME", value_parser = crate::when::moment, requires = "rows")]
+        from: Option<Timestamp>,
+        /// Let them rewrite only the rows before this time.
+        #[arg(long, value_name = "TIME", value_parser = crate::when::moment, requires = "rows")]
+        to: Option<Timestamp>,
         /// The directory of journals. The default is kwscale-journal beside cluster.toml.
         #[arg(long, value_name = "DIR")]
         journal: Option<PathBuf>,

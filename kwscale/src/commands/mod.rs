@@ -16,7 +16,7 @@ pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod recommission;
 pub(crate) mod resume;
-mod rows;
+pub(crate) mod rows;
 mod running;
 pub(crate) mod safety;
 pub(crate) mod status;

@@ -1,7 +1,9 @@
 //! `status --rows`: compares the rows of all time-series replicas.
 
+use std::ops::Bound;
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use kwdb_scale::{Cluster, RowStatus};
 
 use crate::failure::{Exit, Failure};
@@ -10,7 +12,20 @@ use crate::terminal::Ui;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn compare(ui: &Ui, cluster: &Cluster) -> Result<RowStatus, Failure> {
+pub(crate) type Window = (Bound<Timestamp>, Bound<Timestamp>);
+
+pub(crate) fn window(from: Option<Timestamp>, to: Option<Timestamp>) -> Result<Window, Failure> {
+    if let Some((from, to)) = from.zip(to)
+        && from >= to
+    {
+        return Err(Failure::usage(format!(
+            "no row lies between --from {from} and --to {to}; give a later --to"
+        )));
+    }
+    Ok((from.map_or(Bound::Unbounded, Bound::Included), to.map_or(Bound::Unbounded, Bound::Excluded)))
+}
+
+pub(super) async fn compare(ui: &Ui, cluster: &Cluster, window: Window) -> Result<RowStatus, Failure> {
     let mut said_at = Instant::now();
     let on_progress = |counted: usize, all: usize| {
         if counted == all {
@@ -22,7 +37,7 @@ pub(super) async fn compare(ui: &Ui, cluster: &Cluster) -> Result<RowStatus, Fai
             said_at = Instant::now();
         }
     };
-    Ok(cluster.compare_rows(on_progress).await?)
+    Ok(cluster.compare_rows_with_window(window, on_progress).await?)
 }
 
 pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
@@ -31,8 +46,10 @@ pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
         ui.show(names.add_host_names(&finding.to_string()));
     }
     // A statement must not be wrapped, and a table can be called `node 2`.
-    if let Some(rewrite) = &rows.rewrite {
-        ui.print(format_args!("\n{rewrite}"));
+    match &rows.rewrite {
+        Some(rewrite) if ui.verbose => ui.print(format_args!("\n{rewrite:#}")),
+        Some(rewrite) => ui.print(format_args!("\n{rewrite}")),
+        None => {}
     }
 }
 

@@ -34,6 +34,7 @@ const HOSTS_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) struct Extras {
     pub(crate) deploy: bool,
     pub(crate) rows: bool,
+    pub(crate) window: rows::Window,
 }
 
 /// Runs `kwscale status`: prints the running or last operation, the nodes and ranges, and any warnings.
@@ -87,7 +88,7 @@ pub(crate) async fn status(
     cluster.find_cut_off_nodes(&mut status, &observation).await;
     let deploy_statuses = if extras.deploy { Some(read_deploy_statuses(&cluster).await) } else { None };
     if ui.json() {
-        let rows = if extras.rows { Some(rows::compare(ui, &cluster).await?) } else { None };
+        let rows = if extras.rows { Some(rows::compare(ui, &cluster, extras.window).await?) } else { None };
         ui.print_json(&status_json(&status, &overview, deploy_statuses, rows.as_ref()))?;
         return Ok(rows.as_ref().map_or(Exit::Done, rows::exit_of));
     }
@@ -119,7 +120,7 @@ pub(crate) async fn status(
         return Ok(Exit::Done);
     }
 
-    let rows = rows::compare(ui, &cluster).await?;
+    let rows = rows::compare(ui, &cluster, extras.window).await?;
     rows::print(ui, &rows, &Names::from_observation(&observation, &cluster.inventory()));
     Ok(rows::exit_of(&rows))
 }

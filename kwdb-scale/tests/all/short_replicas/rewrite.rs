@@ -56,17 +56,67 @@ async fn statements_quote_each_affected_table_and_name_their_risks() {
 
     let hostile = r#""My.db".public."a""; DROP TABLE x; --""#;
     let meters = r#""plant".public."meters""#;
+    let insert = |table| {
+        [
+            &format!(r#"INSERT INTO {table} ("ts", "device", "reading") SELECT "ts", "device", "reading""#),
+            &format!(r#"FROM {table} AS a WHERE (a."reading" IS NULL OR a."reading"::STRING"#),
+            "NOT IN ('NaN', '+Inf', '-Inf', '-0', 'nan', '-nan', 'inf', '-inf')) AND NOT EXISTS",
+            &format!(r#"(SELECT 1 FROM {table} AS b WHERE b."ts" = a."ts" AND b."device" = a."device");"#),
+        ]
+        .join(" ")
+    };
     assert_eq!(
         rewrite.statements,
         [
             format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001;"),
-            format!("INSERT INTO {hostile} SELECT * FROM {hostile};"),
-            format!("INSERT INTO {meters} SELECT * FROM {meters};"),
+            insert(hostile),
+            insert(meters),
             format!("RESET CLUSTER SETTING {FOLLOWER_READS};"),
         ]
     );
     assert_eq!(rewrite.left_out, ["plant.two lines"]);
     assert!(rewrite.to_string().contains("bring back rows whose DELETE was lost"), "{rewrite}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_limits_every_scan() {
+    let plant = plant_with_two_short_nodes("V3.2.1").await;
+    let [start, end] =
+        ["2027-01-02T11:00+08", "2027-01-03T00:00:00.5Z"].map(|at| at.parse::<jiff::Timestamp>().unwrap());
+
+    let rows = plant.cluster.compare_rows_with_window(start..end, ignore_progress).await.unwrap();
+
+    let text = format!("{:#}", rows.rewrite.unwrap());
+    for (alias, scans) in [("a", 3), ("b", 2)] {
+        let time = format!(r#"{alias}."ts""#);
+        let bounds =
+            format!("{time} >= '2027-01-02 03:00:00+00:00' AND {time} < '2027-01-03 00:00:00.5+00:00'");
+        assert_eq!(text.matches(&format!("AS {alias} WHERE {bounds}")).count(), scans, "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn table_gets_no_statement_unless_its_columns_and_its_key_are_known() {
+    let plant = plant_with_two_short_nodes("V3.2.1").await;
+
+    for why in ["no such query", "no columns", "primary tags", "control characters"] {
+        let cluster = plant.cluster_with_answers(move |_, mut answer| {
+            let Ok(Answer { rows: Rows::Columns(columns), .. }) = &mut answer else { return answer };
+            match why {
+                "no columns" => columns.clear(),
+                "primary tags" => columns.retain(|column| !column.is_primary_tag),
+                "control characters" => columns[2].name.push('\n'),
+                _ => return Err(PortError::new(PortErrorKind::Unsupported, why)),
+            }
+            answer
+        });
+
+        let rewrite = cluster.await.compare_rows(ignore_progress).await.unwrap().rewrite.unwrap();
+
+        assert_eq!(rewrite.left_out, ["plant.meters"]);
+        let text = format!("{rewrite:#}");
+        assert!(text.contains(why) && !text.contains("INSERT"), "{text}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,169 @@
+//! The cure for short replicas: a person writes the missing rows again.
+//!
+//! With [`FOLLOWER_READS`], each scan reads a random replica of each range. So a statement with two scans can
+//! find the rows that one replica has and another lacks. Its insert reaches all replicas.
+
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Bound;
+
+use jiff::Timestamp;
+
+use self::table::Table;
+use super::Comparison;
+use crate::fact::Fact;
+use crate::host_facts::text;
+use crate::observation::Observation;
+use crate::policy::{DEDUP_RULE, FOLLOWER_READS, RANGE_CACHE};
+use crate::rows::{ColumnRow, RangeRow};
+use crate::version::Version;
+
+/// The first release that has [`FOLLOWER_READS`].
+const FIRST_RELEASE: Version = Version::new(3, 1, 0);
+
+type Window = (Bound<Timestamp>, Bound<Timestamp>);
+
+/// The statements that give every replica of some tables each row that any replica has. `Display` prints them
+/// with their risks, as SQL. Its alternate form, `{:#}`, adds the further steps as comments.
+///
+/// **Let a person run them,** as "After a power cut" in `docs/failures.md` describes. They can bring back rows
+/// whose `DELETE` a replica has lost. Where one replica lacks a row and the others disagree on it, either value
+/// can win.
+#[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
+#[non_exhaustive]
+pub struct Rewrite {
+    /// The statements of one round. A round compares two random replicas of each range, so it takes about 32,
+    /// or 48 with five replicas. The last statement resets a cluster setting, and must also run if another
+    /// one fails.
+    pub statements: Vec<String>,
+    /// The tables that have no statement.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
+    /// The reason for each table in `left_out`. Its wording may change.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub why_left_out: BTreeMap<String, String>,
+    #[serde(skip)]
+    special_rows: BTreeSet<String>,
+    #[serde(skip)]
+    recounts: BTreeSet<String>,
+}
+
+/// The reason why rows must not be written again in a cluster.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum NoRewrite {
+    OldRelease,
+    KeepsDuplicates,
+}
+
+impl Rewrite {
+    /// Returns the databases whose columns [`of`](Self::of) needs.
+    #[doc(hidden)]
+    pub fn databases<'a>(obs: &'a Observation, comparison: &Comparison) -> BTreeSet<&'a str> {
+        ranges_to_cure(obs, comparison).into_iter().filter_map(|range| range.database.as_deref()).collect()
+    }
+
+    /// Returns the statements for the tables with a short replica. Returns `None` if there is none, or if the
+    /// statements could harm this cluster.
+    #[doc(hidden)]
+    pub fn of(
+        obs: &Observation,
+        comparison: &Comparison,
+        columns_by_database: &BTreeMap<&str, Fact<Vec<ColumnRow>>>,
+        window: Window,
+    ) -> Option<Self> {
+        let ranges = ranges_to_cure(obs, comparison);
+        if ranges.is_empty() {
+            return None;
+        }
+
+        let mut tables = Vec::new();
+        let mut why_left_out = BTreeMap::new();
+        for range in ranges {
+            let table = match range.database.as_deref().and_then(|name| columns_by_database.get(name)) {
+                Some(Fact::Known(columns)) => Table::new(range, columns, window).map_err(str::to_owned),
+                Some(Fact::Unknown(why)) => Err(format!("its columns are unknown: {}", text(why))),
+                None => Err("its database is unknown".to_owned()),
+            };
+            match table {
+                Ok(table) => tables.push(table),
+                Err(why) => why_left_out.extend([(range.label(), why)]),
+            }
+        }
+
+        // The value is a rate of requests, above which a range lets any replica answer.
+        let mut statements = vec![format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001;")];
+        statements.extend(BTreeSet::from_iter(tables.iter().map(Table::insert_missing_rows)));
+        statements.push(format!("RESET CLUSTER SETTING {FOLLOWER_READS};"));
+        Some(Self {
+            statements,
+            left_out: why_left_out.keys().cloned().collect(),
+            why_left_out,
+            special_rows: tables.iter().filter_map(Table::select_special_rows).collect(),
+            recounts: tables.iter().map(Table::overwrite_newest_rows).collect(),
+        })
+    }
+}
+
+fn ranges_to_cure<'a>(obs: &'a Observation, comparison: &Comparison) -> Vec<&'a RangeRow> {
+    if comparison.short.is_empty() || NoRewrite::find(obs).is_some() || may_cache_ranges(obs) {
+        return Vec::new();
+    }
+    comparison.differing().filter_map(|replica| obs.range(replica.range)).collect()
+}
+
+impl fmt::Display for Rewrite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "-- These statements are one round of many. \"After a power cut\" in docs/failures.md has the loop.\n\
+             -- They can bring back rows whose DELETE was lost. Where one replica lacks a row and the others\n\
+             -- disagree on it, either value can win. They leave out rows with NaN, infinity or -0.",
+        )?;
+        for (table, why) in &self.why_left_out {
+            write!(f, "\n-- {table} has no statement, because {why}.")?;
+        }
+        for statement in &self.statements {
+            write!(f, "\n{statement}")?;
+        }
+
+        if f.alternate() {
+            for query in &self.special_rows {
+                write!(f, "\n-- special: {query}")?;
+            }
+            for statement in &self.recounts {
+                write!(f, "\n-- recount: {statement}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl NoRewrite {
+    pub(crate) fn find(obs: &Observation) -> Option<Self> {
+        if obs.version().known().is_some_and(|version| *version < FIRST_RELEASE) {
+            return Some(Self::OldRelease);
+        }
+        rule_that_keeps_duplicates(obs).map(|_| Self::KeepsDuplicates)
+    }
+}
+
+impl fmt::Display for NoRewrite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OldRelease => write!(f, "rows can be written again only from {FIRST_RELEASE} on"),
+            Self::KeepsDuplicates => write!(f, "writing the rows again would double them"),
+        }
+    }
+}
+
+pub(crate) fn rule_that_keeps_duplicates(obs: &Observation) -> Option<&str> {
+    let Fact::Known(rule) = obs.setting(DEDUP_RULE) else { return None };
+    rule.filter(|rule| rule.starts_with("keep"))
+}
+
+/// Returns `true` unless [`RANGE_CACHE`] is known to be off. With it, [`FOLLOWER_READS`] crashes the gateway
+/// of the next query (distsql_physical_planner.go).
+pub(crate) fn may_cache_ranges(obs: &Observation) -> bool {
+    !matches!(obs.setting(RANGE_CACHE), Fact::Known(None | Some("false")))
+}

@@ -1,0 +1,153 @@
+//! The SQL that cures one table.
+//!
+//! Every statement names its columns. After `ADD COLUMN`, `SELECT *` and an `INSERT` without names order them
+//! differently (optbuilder/project.go, insert.go).
+
+use std::ops::Bound;
+
+use jiff::Timestamp;
+
+use super::Window;
+use crate::rows::{ColumnRow, RangeRow, identifier};
+use crate::statement::literal;
+
+/// The floats that `INSERT … SELECT` turns into 0 (tree/datum.go), as the SQL layer and the time-series engine
+/// each spell them.
+const SPECIAL_FLOATS: &str = "('NaN', '+Inf', '-Inf', '-0', 'nan', '-nan', 'inf', '-inf')";
+
+pub(super) struct Table<'a> {
+    name: String,
+    time: &'a ColumnRow,
+    columns: Vec<&'a ColumnRow>,
+    window: Window,
+}
+
+impl<'a> Table<'a> {
+    /// Fails with the reason why the table of `range` gets no statement.
+    pub(super) fn new(
+        range: &RangeRow,
+        columns: &'a [ColumnRow],
+        window: Window,
+    ) -> Result<Self, &'static str> {
+        let (database, table) =
+            range.database.as_ref().zip(range.table.as_ref()).ok_or("its name is unknown")?;
+        // Without the schema, the first name could also mean a schema of the session's database.
+        let name = format!("{}.public.{}", identifier(database), identifier(table));
+
+        let columns = Vec::from_iter(columns.iter().filter(|column| Some(column.table_id) == range.table_id));
+        let time = *columns.first().ok_or("the cluster lists no columns for it")?;
+        if !time.sql_type.starts_with("TIMESTAMP") || !columns.iter().any(|column| column.is_primary_tag) {
+            return Err("its timestamp or its primary tags are unknown");
+        }
+
+        // A statement must fit on one line, and a terminal must not interpret it.
+        let has_control = |name: &str| name.contains(char::is_control);
+        if has_control(&name) || columns.iter().any(|column| has_control(&column.name)) {
+            return Err("its name or that of a column has control characters; rename it");
+        }
+        Ok(Self { name, time, columns, window })
+    }
+
+    pub(super) fn insert_missing_rows(&self) -> String {
+        let columns = self.column_list();
+        let source = self.scan("a", self.has_no_special_float().into_iter().chain([self.is_missing()]));
+        format!("INSERT INTO {} ({columns}) SELECT {columns} FROM {source};", self.name)
+    }
+
+    /// Returns a query that gives an `INSERT … VALUES` for each missing row with a special float.
+    pub(super) fn select_special_rows(&self) -> Option<String> {
+        let has_special_float = format!("NOT ({})", self.has_no_special_float()?);
+        let source = self.scan("a", [has_special_float, self.is_missing()]);
+
+        let head = literal(&format!("INSERT INTO {} ({}) VALUES (", self.name, self.column_list()));
+        let values = Vec::from_iter(self.columns.iter().copied().map(select_as_literal)).join(", ");
+        // By default, the text of a float has only 15 digits.
+        Some(format!(
+            "SET extra_float_digits = 3; SELECT {head} || concat_ws(', ', {values}) || ');' FROM {source};"
+        ))
+    }
+
+    /// KWDB discards the stored count of a device in a partition when a write overlaps the rows that it has
+    /// counted (ts_partition_count_mgr.cpp).
+    pub(super) fn overwrite_newest_rows(&self) -> String {
+        // Partitions count from 1970, and have whole days. So a single day lies in one partition too.
+        let seconds = u64::from(self.time.partition_days.unwrap_or(1)) * 24 * 3600;
+        let time = identifier(&self.time.name);
+        let device = Vec::from_iter(self.primary_tags()).join(", ");
+        // KWDB does not match an expression of `DISTINCT ON` with the same one in `ORDER BY`, so it gets a name.
+        let partition = format!("floor(extract(epoch FROM {time}) / {seconds}) AS kwscale_partition");
+        let group = format!("{device}, kwscale_partition");
+
+        let columns = self.column_list();
+        let source = self.scan("a", self.has_no_special_float());
+        format!(
+            "INSERT INTO {} ({columns}) SELECT DISTINCT ON ({group}) {columns} \
+             FROM (SELECT {columns}, {partition} FROM {source}) ORDER BY {group}, {time} DESC;",
+            self.name
+        )
+    }
+
+    fn column_list(&self) -> String {
+        Vec::from_iter(self.columns.iter().map(|column| identifier(&column.name))).join(", ")
+    }
+
+    fn primary_tags(&self) -> impl Iterator<Item = String> {
+        self.columns.iter().filter(|column| column.is_primary_tag).map(|tag| identifier(&tag.name))
+    }
+
+    /// Returns what follows `FROM` in a scan of the window.
+    fn scan(&self, alias: &str, conditions: impl IntoIterator<Item = String>) -> String {
+        let time = format!("{alias}.{}", identifier(&self.time.name));
+        let (start, end) = self.window;
+        let bounds = [compare_with(&time, '>', start), compare_with(&time, '<', end)];
+
+        let conditions = Vec::from_iter(bounds.into_iter().flatten().chain(conditions));
+        let keyword = if conditions.is_empty() { "" } else { " WHERE " };
+        format!("{} AS {alias}{keyword}{}", self.name, conditions.join(" AND "))
+    }
+
+    /// Compares only keys. A row whose values differ between replicas may have been corrected on one of them.
+    fn is_missing(&self) -> String {
+        let key = [identifier(&self.time.name)].into_iter().chain(self.primary_tags());
+        let same_key = key.map(|column| format!("b.{column} = a.{column}"));
+        format!("NOT EXISTS (SELECT 1 FROM {})", self.scan("b", same_key))
+    }
+
+    fn has_no_special_float(&self) -> Option<String> {
+        let mut conditions = Vec::new();
+        for float in self.columns.iter().filter(|column| is_float(column)) {
+            let name = identifier(&float.name);
+            conditions.push(format!("(a.{name} IS NULL OR a.{name}::STRING NOT IN {SPECIAL_FLOATS})"));
+        }
+        (!conditions.is_empty()).then(|| conditions.join(" AND "))
+    }
+}
+
+fn is_float(column: &ColumnRow) -> bool {
+    column.sql_type.starts_with("FLOAT")
+}
+
+fn compare_with(time: &str, sign: char, bound: Bound<Timestamp>) -> Option<String> {
+    let (or_equal, at) = match bound {
+        Bound::Included(at) => ("=", at),
+        Bound::Excluded(at) => ("", at),
+        Bound::Unbounded => return None,
+    };
+    Some(format!("{time} {sign}{or_equal} '{}'", at.strftime("%Y-%m-%d %H:%M:%S%.f+00:00")))
+}
+
+/// Only KWDB's direct path for inserts accepts `NaN`, and it takes no cast and no quoted number.
+fn select_as_literal(column: &ColumnRow) -> String {
+    let name = identifier(&column.name);
+    let text = if is_float(column) {
+        // That path garbles the value after a bare `-Inf`. In quotes, it rejects the row instead.
+        format!("replace({name}::STRING, '-Inf', '''-Inf''')")
+    } else if column.sql_type.starts_with("INT") || column.sql_type == "BOOL" {
+        format!("{name}::STRING")
+    } else if column.sql_type.contains("BYTES") {
+        format!(r"'b''' || regexp_replace(encode({name}, 'hex'), '(..)', '\\x\1', 'g') || ''''")
+    } else {
+        return format!("quote_nullable({name})");
+    };
+    format!("COALESCE({text}, 'NULL')")
+}
