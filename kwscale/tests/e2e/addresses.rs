@@ -153,7 +153,7 @@ fn alias_of_n1_is_refused(lab: &TestLab<'_>) {
             .exit(REFUSED)
             .says(&["refused [host-alias]"]);
         assert!(
-            !refused.stdout.contains("stop that program") && !refused.stdout.contains("clear"),
+            !refused.stdout.contains("free the ports") && !refused.stdout.contains("clear"),
             "no cure may stop or clear node 1, which is a member"
         );
         refused.says(&words);

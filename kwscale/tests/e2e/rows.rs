@@ -182,7 +182,7 @@ fn count(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<u
 }
 
 /// Runs a query with KWDB's own client. Returns `None` if it fails.
-pub(crate) fn read_numbers(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<Vec<u64>> {
+fn read_numbers(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> Option<Vec<u64>> {
     let address = lab.listen_addr(gateway);
     let out =
         case.run(&lab.kwbase(), &["sql", "--insecure", "--host", &address, "--format=csv", "-e", query]);

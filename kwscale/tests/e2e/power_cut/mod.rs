@@ -2,23 +2,25 @@
 //!
 //! Each real node gets a disk of its own. A copy of its blocks lacks what the node has not synced.
 
+mod meters;
+pub(crate) mod script;
+
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
+use std::time::Duration;
 
-use crate::rows::{ALL_EQUAL, SHORT_REPLICA, compare_replicas, empty_version_files, read_numbers};
+use self::meters::{DEVICES, PARTITION, SpecialFloats};
+use crate::rows::{ALL_EQUAL, SHORT_REPLICA, compare_replicas, empty_version_files};
 use crate::support::{Case, Out, REFUSED, TestLab};
 
-const PAGE: &str = include_str!("../../../docs/failures.md");
+const PAGE: &str = include_str!("../../../../docs/failures.md");
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
-const DEVICES: u64 = 100;
-/// The time of the first row, in milliseconds since 1970.
-const FIRST_READING: u64 = 1_760_000_000_000;
 
 pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
-    let site = Site::new(case);
+    let site = Site::new(case, SpecialFloats::InEveryBatch);
     let synced = site.cut_power();
 
     site.start(&MEMBERS);
@@ -29,8 +31,14 @@ pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
         .exit(REFUSED)
         .says(&["rewrite the rows"]);
 
-    let rows = site.read_any_replica(synced);
-    site.cure();
+    let mut rows = site.read_any_replica(synced);
+    if case.real.is_some() {
+        rows.extend(site.cure_all_but_special_floats_under_a_writer());
+        site.follow_manual("-- special: ").exit(0);
+        site.run_loop_until_equal();
+    } else {
+        site.cure();
+    }
     site.assert_every_replica_has(&rows);
 
     site.lab.change(&["scale-out", "n4"]);
@@ -39,7 +47,7 @@ pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
 }
 
 pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
-    let site = Site::new(case);
+    let site = Site::new(case, SpecialFloats::InFirstBatch);
     let synced = site.cut_power();
 
     site.start(&["n1", "n3"]);
@@ -56,26 +64,65 @@ pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
     site.lab.lab_command("add", &[]);
     site.lab.change(&["scale-out", "n5"]);
     assert_eq!(compare_replicas(&site.lab).exit, ALL_EQUAL);
+    site.assert_every_replica_has(&rows);
+}
+
+pub(crate) fn false_stored_counts_are_corrected(case: &Case) {
+    let site = Site::new(case, SpecialFloats::InEveryBatch);
+    site.lab.sql(&["SET CLUSTER SETTING ts.wal.checkpoint_interval = '2s'"]);
+    site.kill_members();
+    site.start(&MEMBERS);
+
+    let mut rows = BTreeSet::from_iter(0..DEVICES);
+    let mut write_to_two_partitions = |batch: u64| {
+        for first in [batch * DEVICES, PARTITION + batch * DEVICES] {
+            site.lab.sql(&[&meters::insert_batch(first, site.special)]);
+            rows.extend(first..first + DEVICES);
+        }
+        site.await_flush();
+    };
+    write_to_two_partitions(1);
+
+    // KWDB replaces these files with empty ones, and trusts those from its next flush on.
+    site.lab.lab_command("kill", &["n3"]);
+    case.paste(&format!("rm {}/tsdb/vg_*/*/count.stat-*", site.store("n3"))).exit(0);
+    site.start(&["n3"]);
+    write_to_two_partitions(2);
+    site.await_short_nodes(&[3]);
+
+    site.follow_manual("recount.sql").exit(0).says(&[&format!("INSERT {}", 2 * DEVICES)]);
+    site.await_flush();
+    // Where the only counted row has a special float, the first run has overwritten an uncounted one.
+    site.follow_manual("recount.sql").exit(0);
+    site.await_flush();
+
+    assert_eq!(compare_replicas(&site.lab).exit, ALL_EQUAL);
+    site.assert_every_replica_has(&rows);
+}
+
+fn block_with(words: &str) -> &'static str {
+    let (_, section) = PAGE.split_once("\n## After a power cut\n").unwrap();
+    let mut blocks = section.split("\n\n").filter(|block| block.lines().all(|line| line.starts_with("    ")));
+    blocks.find(|block| block.contains(words)).unwrap()
 }
 
 /// Three members with the table `plant.meters`, and the spare n4.
 struct Site<'a> {
     case: &'a Case,
     lab: TestLab<'a>,
+    special: SpecialFloats,
 }
 
 impl<'a> Site<'a> {
-    fn new(case: &'a Case) -> Self {
+    fn new(case: &'a Case, special: SpecialFloats) -> Self {
         let speed = 20;
-        let site = Self { case, lab: case.lab(3, speed, &["--ranges", "4"]) };
+        let site = Self { case, lab: case.lab(3, speed, &["--ranges", "4"]), special };
         site.lab.lab_command("add", &[]);
-        site.lab.sql(&[
-            "CREATE TS DATABASE plant",
-            "CREATE TABLE plant.meters (ts TIMESTAMP NOT NULL, reading INT8) \
-             TAGS (device INT NOT NULL) PRIMARY TAGS (device)",
-        ]);
+        site.lab.sql(&meters::CREATE);
 
         if case.real.is_some() {
+            site.lab.sql(&meters::ALTER);
+            site.lab.sql(&[&meters::insert_batch(0, special), meters::UPDATE_TAG]);
             // A checkpoint in the middle of the cut would make it a matter of chance which node starts again.
             site.lab.sql(&["SET CLUSTER SETTING ts.wal.checkpoint_interval = '30m'"]);
             site.kill_members();
@@ -125,16 +172,8 @@ impl<'a> Site<'a> {
             return 0;
         }
 
-        let written = AtomicU64::new(0);
-        let has_power = AtomicBool::new(true);
-        let mut client = Command::new(self.lab.kwbase());
-        client.args(["sql", "--insecure", "--host", &self.lab.listen_addr("n1")]);
-        let client = &client;
-
-        let synced = thread::scope(|scope| {
-            scope.spawn(|| write_readings(client, &written, &has_power));
-            let _stops_writer = StopOnDrop(&has_power);
-
+        let written = AtomicU64::new(DEVICES);
+        let synced = self.while_writing(&written, || {
             let mut synced = 0;
             for host in ["n3", "n2", "n1"] {
                 // Each disk is synced at another moment. By the next batches, all nodes have applied this one.
@@ -154,6 +193,40 @@ impl<'a> Site<'a> {
         synced
     }
 
+    /// Inserts one batch after another during `work`. `next` is the first reading that was not acknowledged.
+    fn while_writing<T>(&self, next: &AtomicU64, work: impl FnOnce() -> T) -> T {
+        let is_on = AtomicBool::new(true);
+        let kwbase = self.lab.kwbase();
+        let gateway = self.lab.listen_addr("n1");
+        let special = self.special;
+
+        let write = || {
+            while is_on.load(Ordering::SeqCst) {
+                let mut client = Command::new(&kwbase);
+                client.args(["sql", "--insecure", "--host", &gateway, "-e"]);
+                client.arg(meters::insert_batch(next.load(Ordering::SeqCst), special));
+                if client.output().unwrap().status.success() {
+                    next.fetch_add(DEVICES, Ordering::SeqCst);
+                }
+                thread::sleep(Duration::from_millis(300));
+            }
+        };
+        thread::scope(|scope| {
+            scope.spawn(write);
+            let _stops_writer = StopOnDrop(&is_on);
+            work()
+        })
+    }
+
+    fn await_flush(&self) {
+        let count_checkpoints = || {
+            let log = std::fs::read(format!("{}/logs/TsEngine.log", self.store("n3"))).unwrap();
+            String::from_utf8_lossy(&log).matches("Checkpoint Complete").count()
+        };
+        let before = count_checkpoints();
+        self.case.until("n3 has written its files", 120, || count_checkpoints() > before + 2);
+    }
+
     fn await_short_nodes(&self, nodes: &[u64]) {
         self.case.until("the comparison finds the short nodes", 120, || {
             let comparison = compare_replicas(&self.lab);
@@ -165,11 +238,7 @@ impl<'a> Site<'a> {
 
     /// Runs the block of the manual's section that has `words`, after the reader has adapted its `sql`.
     fn follow_manual(&self, words: &str) -> Out {
-        let (_, section) = PAGE.split_once("\n## After a power cut\n").unwrap();
-        let mut blocks =
-            section.split("\n\n").filter(|block| block.lines().all(|line| line.starts_with("    ")));
-        let block = blocks.find(|block| block.contains(words)).unwrap();
-
+        let block = block_with(words);
         let kwbase = self.lab.kwbase().display().to_string();
         let sql =
             format!(r#"sql() {{ {kwbase} sql --insecure --host={} -e "$1"; }}"#, self.lab.listen_addr("n1"));
@@ -177,8 +246,23 @@ impl<'a> Site<'a> {
         self.case.paste(&format!("{place}\n{sql}\n{block}"))
     }
 
+    /// Returns the readings that were written meanwhile.
+    fn cure_all_but_special_floats_under_a_writer(&self) -> std::ops::Range<u64> {
+        self.follow_manual("tee rows.txt").exit(0);
+
+        // The writer may hide the few rows that stay missing, so the loop can end either way.
+        let written = AtomicU64::new(PARTITION);
+        self.while_writing(&written, || self.follow_manual("for round in").says(&["round 32 wrote"]));
+        assert_eq!(compare_replicas(&self.lab).exit, SHORT_REPLICA);
+        PARTITION..written.into_inner()
+    }
+
     fn cure(&self) {
         self.follow_manual("tee rows.txt").exit(0).says(&["They can bring back rows"]);
+        self.run_loop_until_equal();
+    }
+
+    fn run_loop_until_equal(&self) {
         self.follow_manual("for round in").exit(0).says(&["equal after"]);
         self.follow_manual("ts_consider_rebalance.enabled = true").exit(0);
 
@@ -195,12 +279,25 @@ impl<'a> Site<'a> {
         self.lab.sql(&[&format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001")]);
         let mut results = Vec::new();
         self.case.until("the table is read", 120, || {
-            let readings = read_numbers(self.case, &self.lab, "n1", "SELECT reading FROM plant.meters");
-            results.extend(readings.map(BTreeSet::from_iter));
+            results.extend(self.read_and_verify());
             results.len() == times
         });
         self.lab.sql(&[&format!("RESET CLUSTER SETTING {FOLLOWER_READS}")]);
         results
+    }
+
+    /// Compares every value with what was written. Returns `None` if the query fails.
+    fn read_and_verify(&self) -> Option<BTreeSet<u64>> {
+        let mut client = Command::new(self.lab.kwbase());
+        client.args(["sql", "--insecure", "--host", &self.lab.listen_addr("n1"), "--format=raw"]);
+        let out = client.args(["-e", meters::SELECT]).output().unwrap();
+
+        let text = String::from_utf8(out.stdout).unwrap();
+        let mut readings = BTreeSet::new();
+        for row in text.lines().filter(|line| line.contains('|')) {
+            assert!(readings.insert(meters::verify(row, self.special)), "twice: {row}");
+        }
+        out.status.success().then_some(readings)
     }
 
     /// Returns the readings that some replica has. They include the first `synced`.
@@ -233,20 +330,5 @@ struct StopOnDrop<'a>(&'a AtomicBool);
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::SeqCst);
-    }
-}
-
-/// Inserts one reading for each device, again and again. `written` counts those that were acknowledged.
-fn write_readings(client: &Command, written: &AtomicU64, has_power: &AtomicBool) {
-    while has_power.load(Ordering::SeqCst) {
-        let first = written.load(Ordering::SeqCst);
-        let row = |reading| format!("({}, {reading}, {})", FIRST_READING + reading, reading % DEVICES);
-        let rows = Vec::from_iter((first..first + DEVICES).map(row)).join(", ");
-
-        let mut insert = Command::new(client.get_program());
-        insert.args(client.get_args()).args(["-e", &format!("INSERT INTO plant.meters VALUES {rows}")]);
-        if insert.output().unwrap().status.success() {
-            written.store(first + DEVICES, Ordering::SeqCst);
-        }
     }
 }
