@@ -284,7 +284,7 @@ fn scene_where_new_host_has_the_store_of_node_2() -> Scene {
 #[test]
 fn store_that_the_members_own_machine_has_too_is_called_a_copy() {
     let mut scene = scene_where_new_host_has_the_store_of_node_2();
-    let words = ["a copy of node 2", "keep node 2 on host h2", "kill -9", "empty /data/n6"];
+    let words = ["a copy of node 2", "keep node 2 on host h2", "kill -9", "/data/n6 aside"];
     scene.assert_join_refused("host-store-empty", &words);
 
     scene.machine(NEW_HOST).processes = Fact::Known(vec![process(STORE)]);

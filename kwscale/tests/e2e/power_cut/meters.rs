@@ -68,7 +68,7 @@ impl Reading {
         let celsius = match number % 47 {
             0 if may_be_special => ["NaN", "+Inf", "-0"][number as usize % 3].to_owned(),
             1 => "NULL".to_owned(),
-            rest => (rest as f64 / -7.0).to_string(),
+            rest => ((rest + 1) as f64 / -7.0).to_string(),
         };
         Self {
             number,
