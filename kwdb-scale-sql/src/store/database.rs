@@ -3,8 +3,7 @@
 //! Every transaction is a single statement. A client that freezes therefore never holds a row lock.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
@@ -20,6 +19,7 @@ use tokio_postgres::{Config, NoTls, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::login::{LastRejection, Password};
+use super::pool::Pool;
 use crate::connection::Connection;
 use crate::error::{error_chain, find_cause};
 
@@ -41,7 +41,11 @@ const CONFIGURE_SESSION: &str = "SET synchronous_commit = on; SET statement_time
 
 pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
-/// A pool of connections. Each call takes its own, so that a slow one delays no other.
+/// Tags the error of a server that has no free connection.
+#[derive(Clone, Copy, Debug)]
+struct ServerIsFull;
+
+/// Runs statements. Each call takes its own connection, so that a slow one delays no other.
 pub(super) struct Database {
     pub(super) address: Address,
     config: Config,
@@ -49,10 +53,9 @@ pub(super) struct Database {
     last_rejection: LastRejection,
     /// The connector, and the name that the server's certificate must have.
     tls: Option<(MakeRustlsConnect, String)>,
-    idle: Mutex<Vec<Connection>>,
+    pool: Arc<Pool>,
     /// The time at which the server last failed to answer, unless it has answered since.
     timed_out_at: Mutex<Option<Instant>>,
-    holds_lock: AtomicBool,
 }
 
 /// Locks a mutex whose value stays valid after a panic.
@@ -96,25 +99,27 @@ impl Database {
             password,
             last_rejection: LastRejection::default(),
             tls,
-            idle: Mutex::default(),
+            pool: Arc::default(),
             timed_out_at: Mutex::default(),
-            holds_lock: AtomicBool::new(false),
         }
     }
 
     pub(super) fn set_holds_lock(&self, holds_lock: bool) {
-        self.holds_lock.store(holds_lock, Ordering::Relaxed);
+        self.pool.set_holds_lock(holds_lock);
+    }
+
+    /// Opens one more connection if it can. A slow write then delays no renewal, even once the server is full.
+    pub(super) async fn reserve_connection(&self) {
+        if let Ok(Ok(connection)) = timeout(DEADLINE, self.connect()).await {
+            self.pool.put(connection);
+        }
     }
 
     /// Classifies an error such as "the server is read-only", which either a wrong configuration or a
     /// failover causes. If this process holds the lock, it has already written to the database, so it must be
     /// a failover, which is worth a retry.
     fn failover_or_config(&self) -> PortErrorKind {
-        if self.holds_lock.load(Ordering::Relaxed) {
-            PortErrorKind::Unreachable
-        } else {
-            PortErrorKind::Config
-        }
+        if self.pool.holds_lock() { PortErrorKind::Unreachable } else { PortErrorKind::Config }
     }
 
     pub(super) fn error(&self, kind: PortErrorKind, text: impl AsRef<str>) -> PortError {
@@ -142,17 +147,21 @@ impl Database {
     /// Runs a statement on an idle connection. If there is none or that fails, runs it on a new one, so it
     /// must be safe to repeat.
     pub(super) async fn query(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, PortError> {
-        let idle = locked(&self.idle).pop();
-        if let Some(connection) = idle {
+        if let Some(connection) = self.pool.take() {
             match self.query_on(connection, sql, parameters).await {
                 Ok(rows) => return Ok(rows),
                 // After a restart or a failover, old connections are closed, hang, or lead to a read-only
                 // server.
-                Err(_) => locked(&self.idle).clear(),
+                Err(_) => self.pool.clear(),
             }
         }
 
-        let connection = self.with_deadline(self.connect()).await??;
+        let connection = match self.with_deadline(self.connect()).await? {
+            Err(error) if error.tag::<ServerIsFull>().is_some() && self.pool.holds_lock() => {
+                timeout(DEADLINE, self.pool.take_when_returned()).await.map_err(|_| error)?
+            }
+            connected => connected?,
+        };
         self.query_on(connection, sql, parameters).await
     }
 
@@ -164,7 +173,7 @@ impl Database {
     ) -> Result<Vec<Row>, PortError> {
         let answer = self.with_deadline(connection.query(sql, parameters)).await?;
         let rows = answer.map_err(|error| self.explain(&error))?;
-        locked(&self.idle).push(connection);
+        self.pool.put(connection);
         Ok(rows)
     }
 
@@ -174,7 +183,7 @@ impl Database {
         let result = timeout(DEADLINE, call).await;
         *locked(&self.timed_out_at) = result.is_err().then(Instant::now);
         result.map_err(|_| {
-            locked(&self.idle).clear();
+            self.pool.clear();
             self.timeout_error()
         })
     }
@@ -306,6 +315,15 @@ impl Database {
         // This code is KWDB's, so the shared store's address leads to KWDB instead of PostgreSQL.
         if db.code().code() == "XXUUU" {
             return self.error(PortErrorKind::Config, super::NOT_POSTGRESQL);
+        }
+
+        if *db.code() == SqlState::TOO_MANY_CONNECTIONS {
+            let text = format!(
+                "it has too many clients ({}); try again, spread the rounds of your controllers, or raise \
+                 max_connections",
+                db.message()
+            );
+            return self.error(PortErrorKind::ShuttingDown, text).with_tag(ServerIsFull);
         }
 
         let class = db.code().code().get(..2).unwrap_or_default();

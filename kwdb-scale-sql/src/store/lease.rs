@@ -234,6 +234,8 @@ impl OperationLock for PostgresStore {
 impl Lease {
     /// Renews the lease at intervals, or at once on request, until another process has taken the lock.
     async fn keep_renewing(self: Arc<Self>) {
+        self.store.db().reserve_connection().await;
+
         let mut pause = RENEW_EVERY;
         loop {
             let _ = timeout(pause, self.renew_now.notified()).await;

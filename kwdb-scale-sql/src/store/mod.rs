@@ -6,6 +6,7 @@ mod encoding;
 mod journals;
 mod lease;
 mod login;
+mod pool;
 mod progress;
 
 use std::fmt;

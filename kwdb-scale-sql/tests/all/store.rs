@@ -394,3 +394,43 @@ async fn after_a_password_change_logins_back_off_until_the_password_file_is_upda
     std::fs::write(&file, "new\n").unwrap();
     store.list().await.unwrap();
 }
+
+async fn wait_for_connections(server: &Postgres, count: &str) {
+    let others = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'";
+    let wait = async {
+        while server.sql(others) != count {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn only_the_holder_of_a_lock_keeps_connections_and_works_on_a_full_server() {
+    let Some(server) = Postgres::start() else { return };
+    let [holder, idle] = ["north", "south"].map(|name| server.store(name));
+    idle.list().await.unwrap();
+    wait_for_connections(&server, "0").await;
+
+    let guard = holder.acquire("scale-in").await.unwrap();
+    wait_for_connections(&server, "2").await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    server.sql("ALTER ROLE kwscale CONNECTION LIMIT 0");
+
+    let error = idle.list().await.unwrap_err();
+    assert!(error.kind().is_transient() && error.to_string().contains("too many clients"), "{error}");
+
+    let journal = holder.open("1").await.unwrap();
+    let first = record(0);
+    let more_calls_than_connections = tokio::try_join!(
+        journal.append(&first),
+        guard.extend(Duration::from_secs(60)),
+        holder.list(),
+        holder.list()
+    );
+    more_calls_than_connections.unwrap();
+
+    guard.release().await.unwrap();
+    wait_for_connections(&server, "0").await;
+}
