@@ -386,3 +386,17 @@ async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let most_ranges_in_a_list = 256;
     assert!(world.cluster().replica_count(NodeId(4)) > most_ranges_in_a_list);
 }
+
+#[tokio::test]
+#[ignore = "simulates a large cluster"]
+async fn ending_of_a_large_cluster_gives_only_the_least_and_the_most() {
+    let world = Layout { members: 20, kind: RangeKind::TimeSeries, ranges: 100, range_mib: 1 }.settled();
+    world.add_host(kwdb_scale::sim::SimHost::numbered(21));
+    let cluster = Cluster::simulated(&world);
+
+    let plan = cluster.plan_within(Change::add(["n21"]), PATIENCE).await.unwrap();
+    let proof = cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    let text = proof.lines().join("\n");
+    assert!(text.contains("on each of 21 members") && text.contains("on each of 21 stores"), "{text}");
+}

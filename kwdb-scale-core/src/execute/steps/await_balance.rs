@@ -10,6 +10,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::balance::shares::{MOST_LISTED, least_to_most};
 use super::balance::spread;
 use super::balance::targets::{
     RANGE_TOLERANCE, Threshold, count_by_factor, need_factors, target_range_counts,
@@ -341,6 +342,12 @@ fn confirm_even(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<u32> {
 }
 
 fn describe_counts(counts: &[Count]) -> String {
+    if counts.len() > MOST_LISTED {
+        let ranges = least_to_most(counts.iter().map(|count| count.ranges as f64));
+        let leases = least_to_most(counts.iter().map(|count| count.leases as f64));
+        return format!("{ranges} ranges and {leases} leases on each of {} stores", counts.len());
+    }
+
     let stores = counts
         .iter()
         .map(|count| format!("{}: {} ranges {} leases", count.label, count.ranges, count.leases));

@@ -16,6 +16,15 @@ const FAR_ABOVE_EVEN: f64 = 1.2;
 /// The part of a node's disk that its excess must fill for the same.
 const NOTICEABLE_PART_OF_DISK: f64 = 0.05;
 
+/// With more members or stores, a line gives only the least and the most.
+pub(in crate::execute) const MOST_LISTED: usize = 8;
+
+pub(in crate::execute) fn least_to_most(values: impl Iterator<Item = f64> + Clone) -> String {
+    let least = values.clone().fold(f64::INFINITY, f64::min);
+    let most = values.fold(0.0, f64::max);
+    format!("{least:.0} to {most:.0}")
+}
+
 /// Returns the query that [`describe`] needs, if the operation has grown a cluster that has time-series data.
 pub(in crate::execute) fn query(ctx: &Ctx<'_>) -> Option<Query> {
     let change = &ctx.state.ledger.plan.change;
@@ -59,6 +68,7 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
     let ledger = &ctx.state.ledger;
     let mut shares = Vec::new();
     let mut held_by = Vec::new();
+    let mut led_shares = Vec::new();
     for node in ctx.obs.of_class(NodeClass::Member) {
         let held = rows.iter().filter(|row| node.holds(&row.range));
         let led =
@@ -68,6 +78,12 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
 
         shares.push(format!("{} {held:.0} % / {led:.0} %", short_name(ledger, node.id)));
         held_by.push((node, held));
+        led_shares.push(led);
+    }
+    if shares.len() > MOST_LISTED {
+        let held = least_to_most(held_by.iter().map(|(_, held)| *held));
+        let led = least_to_most(led_shares.into_iter());
+        shares = vec![format!("{held} % / {led} % on each of {} members", shares.len())];
     }
 
     let mut text = format!("time-series bytes held / led: {}", shares.join(", "));
