@@ -10,7 +10,7 @@ use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
 use crate::rows::{ConnectionsRow, Query, Rows, SizeRow, StartFlagsRow, StreamRow};
-use crate::topology::{Address, HostName, Locality, NodeId};
+use crate::topology::{Address, ClusterId, HostName, Locality, NodeId};
 use crate::util::port_error::PortErrorKind;
 use crate::version::Version;
 
@@ -39,6 +39,9 @@ pub struct Details {
     /// Nodes that the caller's journals have removed as gone. They are needed only if such a node runs again.
     #[doc(hidden)]
     pub gone: BTreeSet<NodeId>,
+    /// The addresses at which another cluster has last had a node, by the caller's journals.
+    #[doc(hidden)]
+    pub taken: BTreeMap<Address, ClusterId>,
     /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.
     /// `observe_details` leaves it empty.
     pub paused_by: Option<String>,
@@ -72,6 +75,8 @@ pub struct Configuration {
     pub missing_hooks: BTreeSet<Hook>,
     /// The parts that probably do not do what their author meant, each with its cure.
     pub doubts: Vec<(String, String)>,
+    /// The other clusters whose journals lie in the same directory.
+    pub neighbours: BTreeSet<ClusterId>,
 }
 
 /// The settings of a host.

@@ -75,7 +75,8 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let world = World::started(3);
     let connections = world.facts().seeds().into_iter().map(|seed| (seed, OnceCell::new())).collect();
     let facts = SlowLogins { world, connections, logins: 0.into() };
-    let rules = SeedRules { cluster_id: None, clock: Some(Arc::new(SystemClock::new())) };
+    let rules =
+        SeedRules { cluster_id: None, clock: Some(Arc::new(SystemClock::new())), ..SeedRules::default() };
 
     let observation =
         observe_through(&facts, &rules, NO_ACCESS_TO_HOSTS, &ObserveOptions::default()).await.unwrap();
@@ -91,7 +92,7 @@ async fn observe_through_seeds_that_fail_with(kinds: &[PortErrorKind]) -> Observ
         .expect_fetch()
         .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), ERROR_OF_A_SEED)));
 
-    let rules = SeedRules { cluster_id: Some("ours".into()), clock: None };
+    let rules = SeedRules { cluster_id: Some("ours".into()), clock: None, ..SeedRules::default() };
     observe_through(&facts, &rules, NO_ACCESS_TO_HOSTS, &ObserveOptions::default()).await.unwrap_err()
 }
 

@@ -1933,6 +1933,17 @@ static CATALOGUE: &[Check] = &[
         run: configuration::report_doubts,
     },
     Check {
+        name: "journals-shared",
+        what: "no other cluster uses the same journal directory",
+        source: "a directory has one lock",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: WARN },
+        repair: Same,
+        inputs: &[Cluster, Configuration],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: configuration::report_shared_journals,
+    },
+    Check {
         name: "hook-programs",
         what: "the programs in `[hooks]` exist",
         source: "a hook may first run after hours",

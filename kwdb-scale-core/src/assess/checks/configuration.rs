@@ -32,6 +32,20 @@ pub(super) fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
     doubts.map(|(message, cure)| Problem::new(message).cure(cure)).collect()
 }
 
+pub(super) fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(configuration) = cx.configuration().filter(|found| !found.neighbours.is_empty()) else {
+        return Vec::new();
+    };
+
+    let message = format!(
+        "the journal directory is also that of cluster {}, whose operations hold the same lock, and so block a repair",
+        super::subjects::comma_separated(&configuration.neighbours)
+    );
+    let cure = "while no operation runs in any of them, give each its id and its own journal in [cluster], and move \
+                its journals there: grep -l ID *.jsonl lists them; then restart any service that uses these files";
+    vec![Problem::new(message).cure(cure)]
+}
+
 pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     if cx.details.is_none() || cx.request.inventory.hosts.is_empty() {
         return Vec::new();

@@ -7,7 +7,8 @@ use super::clones::ClonedHost;
 use super::subjects::{comma_separated, joining, own_first_store};
 use crate::assess::disks::node_of;
 use crate::assess::safety::{
-    Answer, IN_USE_CURE, KEEP_EXPORTS, KEEP_LAST_COPY, exports_message, last_copies, safe_to_move,
+    ASK_OTHER_CLUSTER, Answer, IN_USE_CURE, KEEP_EXPORTS, KEEP_LAST_COPY, exports_message, last_copies,
+    safe_to_move, taken_hosts,
 };
 use crate::assess::{Choice, Context, Finding, Retry};
 use crate::fact::Fact;
@@ -289,6 +290,9 @@ fn unclearable_store_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf
     let mut found = Vec::new();
     if old.nodes.is_empty() {
         found.extend(ownership_problems(cx, host, old));
+    }
+    for message in taken_hosts(cx.obs, cx.details, &Vec::from_iter(old.nodes.iter().map(|node| node.id))) {
+        found.push(Problem::new(message).cure(ASK_OTHER_CLUSTER));
     }
 
     for path in old.in_use.iter().map(|store| &store.path).filter(|path| !is_clearable_path(path)) {

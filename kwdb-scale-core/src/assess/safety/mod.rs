@@ -27,7 +27,7 @@ use crate::topology::{HostName, NodeClass, NodeId};
 pub(crate) use directories::{IN_USE_CURE, KEEP_EXPORTS, directory_objections, exports_message};
 pub use stop::{ok_to_stop, ok_to_stop_with};
 pub use wipe::safe_to_wipe_with;
-pub(crate) use wipe::{KEEP_LAST_COPY, last_copies, safe_to_move};
+pub(crate) use wipe::{ASK_OTHER_CLUSTER, KEEP_LAST_COPY, last_copies, safe_to_move, taken_hosts};
 
 /// The question that an [`Answer`] answers.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -25,7 +25,25 @@ pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId])
     for message in last_copies(obs, Some(details), &answer.nodes.clone()) {
         answer.add_objection(message, KEEP_LAST_COPY, Retry::NeedsPerson);
     }
+    for message in taken_hosts(obs, Some(details), nodes) {
+        answer.add_objection(message, ASK_OTHER_CLUSTER, Retry::NeedsPerson);
+    }
     answer
+}
+
+pub(crate) const ASK_OTHER_CLUSTER: &str = "leave that host alone, and ask safe-to-wipe with the configuration of that \
+    cluster; if it no longer exists, move its journals out of the directory";
+
+/// A store shows only the address of its node, and not its cluster.
+pub(crate) fn taken_hosts(obs: &Observation, details: Option<&Details>, nodes: &[NodeId]) -> Vec<String> {
+    let describe = |node: &NodeId| {
+        let address = obs.nodes.get(node)?.address.known()?;
+        let other = details?.taken.get(address)?;
+        Some(format!(
+            "cluster {other} has last had a node at {address}, so the store there may not be that of {node}"
+        ))
+    };
+    nodes.iter().filter_map(describe).collect()
 }
 
 pub(crate) const KEEP_LAST_COPY: &str =

@@ -229,6 +229,12 @@ async fn survey(
         gateways.retain(|gateway| skipped.iter().all(|reply| reply.gateway != *gateway));
     }
 
+    let other_clusters =
+        rules.strangers.iter().filter(|(id, _)| seen_by_primary.cluster_id.known() != Some(id));
+    for (_, strangers) in other_clusters {
+        seeds.retain(|seed| !strangers.contains(seed));
+    }
+
     // The other seeds are usually spare machines, and each silent one costs seconds. Ask them only if a
     // member was not heard, or if nothing has confirmed that this is the right cluster.
     let mut views = read_views(facts, rules, members, views_wanted).await;
@@ -293,7 +299,8 @@ pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation
 /// As [`observe`].
 #[doc(hidden)]
 pub async fn observe_id(facts: &dyn FactSource, rules: &SeedRules) -> Result<ClusterId, ObserveError> {
-    let ask = |seed: Address| async move { facts.fetch(&seed, &Query::Cluster).await };
+    let ask =
+        |seed: Address| async move { rules.unless_stranger(facts.fetch(&seed, &Query::Cluster).await?) };
     let mut turns = Turns::new(facts.seeds(), rules, ask);
 
     let mut failures = Vec::new();
@@ -387,10 +394,11 @@ async fn greet(
     avoided: &AvoidedGateways,
     seed: &Address,
 ) -> Greeting {
-    let answer = match facts.fetch(seed, &Query::Cluster).await {
-        Ok(answer) => answer,
-        Err(error) => return Greeting::Failed(error),
-    };
+    let answer =
+        match facts.fetch(seed, &Query::Cluster).await.and_then(|answer| rules.unless_stranger(answer)) {
+            Ok(answer) => answer,
+            Err(error) => return Greeting::Failed(error),
+        };
     let rejection = rules.reject_other_cluster(&answer);
     let node = if let Rows::Cluster(row) = &answer.rows { Some(row.gateway_node) } else { None };
     let cluster = Reply { gateway: seed.clone(), query: Query::Cluster, result: Ok(answer) };

@@ -1,6 +1,6 @@
 //! Chooses the seed through which a cluster is read.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -25,9 +25,32 @@ pub struct SeedRules {
     pub cluster_id: Option<ClusterId>,
     /// Without a clock, each seed is awaited before the next one is asked.
     pub clock: Option<Arc<dyn Clock>>,
+    /// The seeds that a journal has supplied. Each counts only for the cluster of that journal.
+    pub journalled: BTreeMap<Address, ClusterId>,
+    /// The members of clusters whose journals describe other machines than the configured ones.
+    pub strangers: BTreeMap<ClusterId, BTreeSet<Address>>,
 }
 
 impl SeedRules {
+    /// Fails if the journals show that a seed, such as a spare that two files list, may answer for another
+    /// cluster. The error is transient, because our own members may return.
+    pub(super) fn unless_stranger(&self, answer: Answer) -> Result<Answer, PortError> {
+        let Rows::Cluster(row) = &answer.rows else { return Ok(answer) };
+        let seed = &answer.gateway;
+        let has_moved = self.journalled.get(seed).is_some_and(|cluster| *cluster != row.cluster_id);
+        let is_stranger = self.strangers.get(&row.cluster_id).is_some_and(|members| members.contains(seed));
+        if !has_moved && !is_stranger {
+            return Ok(answer);
+        }
+
+        let message = format!(
+            "{seed}: it answers for cluster {}, which by the journals seems to be another one; set id in [cluster] \
+             to say which you mean",
+            row.cluster_id
+        );
+        Err(PortError::new(PortErrorKind::Unreachable, message))
+    }
+
     /// Returns an error if the answer to [`Query::Cluster`](crate::rows::Query::Cluster) is that of another
     /// cluster.
     pub(super) fn reject_other_cluster(&self, answer: &Answer) -> Option<PortError> {
