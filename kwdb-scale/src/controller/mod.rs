@@ -195,7 +195,7 @@ impl Controller {
     /// reported, and a later round tries again. An operation that stops is no error: a later round resumes
     /// it.
     pub async fn round(&mut self) -> Result<Decision, Error> {
-        let span = tracing::info_span!("controller", cluster = self.cluster.label());
+        let span = tracing::error_span!("controller", cluster = self.cluster.label());
         self.run_round().instrument(span).await
     }
 

@@ -59,7 +59,7 @@ impl ClusterBuilder {
     /// Generates a configuration by querying a running cluster, and by inspecting its hosts for what manages
     /// each node's process. Replaces the hosts and defaults of the builder's configuration and keeps the
     /// rest, so seeds and credentials are enough. The seeds stay only if no member answers at its own
-    /// address.
+    /// address. The default label, `cluster`, gets the beginning of the cluster's id.
     ///
     /// # Errors
     /// Returns the errors of [`build`](Self::build) and [`Cluster::observe`](crate::Cluster::observe).
@@ -191,6 +191,11 @@ impl Draft {
         // Without seeds, all configured hosts are used, so the list follows changes of the members.
         spec.cluster.seeds = None;
         spec.cluster.id = observation.cluster_id.known().cloned();
+        if let Some(id) = &spec.cluster.id
+            && spec.cluster.label.as_deref().is_none_or(|label| label == "cluster")
+        {
+            spec.cluster.label = Some(format!("cluster-{:.8}", id.as_str()));
+        }
 
         let shared = take_shared_notes(&mut drafts);
         let (hosts, notes) = drafts.into_iter().map(|draft| (draft.host, draft.notes)).unzip();

@@ -46,7 +46,7 @@ impl Cluster {
         let lock = match self.lock_for_repair("recommission").await {
             Err(busy @ Error::Busy(_)) => return Err(busy),
             Err(error) => {
-                tracing::warn!(%error, "recommissioning without the lock");
+                tracing::warn!(cluster = self.label(), %error, "recommissioning without the lock");
                 None
             }
             Ok(lock) => Some(lock),
@@ -74,7 +74,7 @@ impl Cluster {
             // Record the recommission in unfinished operations that could not notice it. A failure to do so
             // must not prevent it.
             if has_lock && let Err(error) = self.stop_unanswered_marks(&observation, nodes).await {
-                tracing::warn!(%error, "recommissioning without a record, so a resume may mark the nodes again");
+                tracing::warn!(cluster = self.label(), %error, "recommissioning without a record, so a resume may mark the nodes again");
             }
 
             let acting = self.acting_ports(std::slice::from_ref(&gateway), no_journal()).await?;
