@@ -23,7 +23,7 @@ use crate::access::{Access, Hosts, Supplied};
 use crate::cluster::{Cluster, Extras};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
-use crate::identity::{ConfiguredAddresses, last_members};
+use crate::ownership::Ownership;
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
 use crate::store::Store;
 
@@ -79,7 +79,8 @@ impl Cluster {
     #[cfg(feature = "sim")]
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
         let access = Access::simulated(world, Policy::default(), None);
-        Self::new(access, Arc::new(world.journals()), Extras::default())
+        let ownership = Ownership::new(None, &[], &world.inventory());
+        Self::new(access, Arc::new(world.journals()), ownership, Extras::default())
     }
 
     /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
@@ -329,7 +330,8 @@ impl ClusterBuilder {
                 let journals = self.choose_journals(Arc::new(world.journals()));
                 spec::check_policy(&self.spec.policy)?;
                 let access = Access::simulated(&world, self.spec.policy, self.supplied.issuer);
-                return Ok(Cluster::new(access, journals, self.extras));
+                let ownership = Ownership::new(None, &[], &world.inventory());
+                return Ok(Cluster::new(access, journals, ownership, self.extras));
             }
 
             let resolved = self.resolve()?;
@@ -339,8 +341,9 @@ impl ClusterBuilder {
             }
 
             let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
-            let configured = ConfiguredAddresses::new(&resolved.seeds, &resolved.inventory());
-            let fallback_seeds = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
+            let ownership = Ownership::new(resolved.id.clone(), &resolved.seeds, &resolved.inventory());
+            ownership.read_for_seeds(&*journals).await;
+            let fallback_seeds = ownership.evidence().choose_fallback_seeds();
 
             if !self.extras.wrap.is_empty() {
                 // Custom ports may reach the hosts by themselves, so a missing transport must not be an
@@ -350,7 +353,7 @@ impl ClusterBuilder {
                     .get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
             }
             let access = Access::build(resolved, self.supplied, fallback_seeds).await?;
-            Ok(Cluster::new(access, journals, self.extras))
+            Ok(Cluster::new(access, journals, ownership, self.extras))
         })
     }
 

@@ -23,12 +23,14 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName};
+use kwdb_scale_local::FileJournals;
 
 use crate::access::{Access, no_journal};
 use crate::admission::Admission;
 use crate::error::Error;
 use crate::history::FinishedOperations;
 use crate::hooks::Runner;
+use crate::ownership::Ownership;
 use crate::progress::LastStarted;
 use crate::store::Store;
 use crate::text;
@@ -73,6 +75,7 @@ pub struct Cluster(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) access: Access,
     pub(crate) journals: Arc<dyn Journals>,
+    pub(crate) ownership: Ownership,
     pub(crate) extras: Extras,
     pub(crate) last: LastStarted,
     pub(crate) admission: Admission,
@@ -90,10 +93,16 @@ impl fmt::Debug for Inner {
 ///
 /// Most services need none of these.
 impl Cluster {
-    pub(crate) fn new(access: Access, journals: Arc<dyn Journals>, extras: Extras) -> Self {
+    pub(crate) fn new(
+        access: Access,
+        journals: Arc<dyn Journals>,
+        ownership: Ownership,
+        extras: Extras,
+    ) -> Self {
         Self(Arc::new(Inner {
             access,
             journals,
+            ownership,
             extras,
             last: LastStarted::default(),
             admission: Admission::default(),
@@ -165,14 +174,21 @@ impl Cluster {
     fn read_id(&self) -> BoxFuture<'_, Result<ClusterId, Error>> {
         Box::pin(async move {
             let ports = self.ports();
-            let id = observe_id(&*ports.facts, &self.seed_rules(&ports)).await;
-            id.map_err(|error| self.0.access.unreadable(error.kind(), error.chain()))
+            let id = observe_id(&*ports.facts, &self.seed_rules(&ports).await).await;
+            let id = id.map_err(|error| self.0.access.unreadable(error.kind(), error.chain()))?;
+            self.0.ownership.evidence().note_answer(&id);
+            Ok(id)
         })
     }
 
-    fn seed_rules(&self, ports: &Ports) -> SeedRules {
-        let cluster_id = self.0.access.real().and_then(|real| real.resolved.id.clone());
-        SeedRules { cluster_id, clock: Some(ports.clock.clone()) }
+    async fn seed_rules(&self, ports: &Ports) -> SeedRules {
+        // Another cluster of the folder may have taken one of our hosts since this handle was built.
+        if let Some(real) = self.0.access.real()
+            && real.resolved.id.is_none()
+        {
+            self.0.ownership.read_for_seeds(&FileJournals::in_dir(&real.resolved.journal)).await;
+        }
+        SeedRules { clock: Some(ports.clock.clone()), ..self.0.ownership.evidence().seed_rules() }
     }
 
     /// Reads every fact about the cluster, including each range. For a summary, use [`status`](Self::status).
@@ -207,8 +223,11 @@ impl Cluster {
     /// Reads only the nodes and their stores, which costs little even if the cluster has many ranges.
     pub(crate) async fn observe_nodes(&self) -> Result<Observation, Error> {
         let ports = self.ports();
-        self.await_observation(observe_nodes(&*ports.facts, &self.seed_rules(&ports)), &Awaited::default())
-            .await
+        self.await_observation(
+            observe_nodes(&*ports.facts, &self.seed_rules(&ports).await),
+            &Awaited::default(),
+        )
+        .await
     }
 
     /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
@@ -266,7 +285,7 @@ impl Cluster {
             awaited: awaited.clone(),
         };
 
-        let rules = self.seed_rules(&ports);
+        let rules = self.seed_rules(&ports).await;
         let observing = observe_through(&*ports.facts, &rules, Some(&*ports.lifecycle), &options);
         self.await_observation(observing, awaited).await
     }
@@ -279,7 +298,12 @@ impl Cluster {
     ) -> Result<Observation, Error> {
         let deadline = self.0.access.observe_deadline();
         match tokio::time::timeout(deadline, observing).await {
-            Ok(Ok(observation)) => Ok(observation),
+            Ok(Ok(observation)) => {
+                if let Some(id) = observation.cluster_id.known() {
+                    self.0.ownership.evidence().note_answer(id);
+                }
+                Ok(observation)
+            }
             Ok(Err(error)) => {
                 let why = text::with_host_names(&error.chain(), &self.inventory());
                 Err(self.0.access.unreadable(error.kind(), why))

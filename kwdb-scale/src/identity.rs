@@ -1,83 +1,103 @@
 //! Keeps a handle from acting on another cluster than the configured one.
-//!
-//! A configuration need not name a cluster id, and a store's rows are keyed by a name that can be copied with
-//! the file. So a journal counts as this cluster's if it shares an address with the configuration, which
-//! holds while the cluster is down, or else if the cluster reports its id.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
-use kwdb_scale_core::execute::Record;
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
-use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::{Address, ClusterId, NodeClass};
+use kwdb_scale_core::ports::{Journals, PortErrorKind};
+use kwdb_scale_core::topology::{Address, ClusterId};
+use kwdb_scale_local::FileJournals;
 
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::cure::Cure;
 use crate::error::Error;
-use crate::history::Past;
-use crate::store::{Owner, Store};
+use crate::history::{History, Past};
+use crate::ownership::Owner;
+use crate::progress::Snapshot;
+use crate::store::StoreOwner;
 
-/// Number of recent journals that [`last_members`] asks for. It searches all that are returned, so that those
-/// of another cluster do not hide the local ones.
-const RECENT_JOURNALS: usize = 3;
-
-pub(crate) struct ConfiguredAddresses(Vec<Address>);
-
-impl ConfiguredAddresses {
-    pub(crate) fn new(seeds: &[Address], inventory: &Inventory) -> Self {
-        let hosts =
-            inventory.hosts.values().flat_map(|host| [&host.address].into_iter().chain(&host.sql_address));
-        Self(seeds.iter().chain(hosts).cloned().collect())
-    }
-
-    /// Returns `true` if a member or a joining node of the plan has one of these addresses. The plan's spare
-    /// hosts prove nothing, because another cluster may have taken them since.
-    fn shares_address_with(&self, plan: &Plan) -> bool {
-        let members = plan.fingerprint.nodes.values().filter(|node| node.class != NodeClass::Removed);
-        let joining = plan.change.add.iter().filter_map(|host| plan.request.inventory.hosts.get(host));
-
-        members
-            .filter_map(|node| node.address.known().cloned().map(Address::new))
-            .chain(joining.map(|host| host.address.clone()))
-            .chain(plan.gateways.iter().map(|gateway| gateway.sql_address.clone()))
-            .any(|address| self.0.contains(&address))
-    }
-
-    /// Returns `true` if a journal may be taken for this cluster's without asking the cluster.
-    async fn trusts_journal(&self, store: Option<&Store>, id: &str, plan: &Plan) -> bool {
-        match store {
-            Some(store) => self.shares_address_with(plan) || store.is_local(id).await,
-            None => true,
-        }
-    }
-}
-
-/// Returns the SQL addresses of the remaining members of the last operation, for use as fallback seeds.
-/// Returns an empty list if no journal can be read or trusted.
-pub(crate) async fn last_members(
-    journals: &dyn Journals,
-    store: Option<&Store>,
-    configured: &ConfiguredAddresses,
-) -> Vec<Address> {
-    for id in journals.recent(RECENT_JOURNALS).await.unwrap_or_default().iter().rev() {
-        if let Ok(Some(plan)) = read_plan(journals, id).await
-            && configured.trusts_journal(store, id, &plan).await
-        {
-            return plan.gateways.iter().map(|gateway| gateway.sql_address.clone()).collect();
-        }
-    }
-    Vec::new()
-}
-
-async fn read_plan(journals: &dyn Journals, id: &str) -> Result<Option<Box<Plan>>, PortError> {
-    Ok(match journals.first(id).await?.map(|first| first.record) {
-        Some(Record::Begun { plan }) => Some(plan),
-        _ => None,
-    })
-}
-
-/// # Checking the shared store
+/// # Telling clusters apart
 impl Cluster {
+    /// Keeps only the operations that are known to be this cluster's. Use it on the result of
+    /// [`journalled`](Self::journalled) or [`recent_history`](Self::recent_history). It works while the
+    /// cluster is down, but may then wait five seconds if the configuration has no `id`.
+    pub async fn only_own(&self, history: History) -> History {
+        self.note_journals(&history);
+
+        let clusters =
+            BTreeSet::from_iter(history.operations().map(|past| past.ledger().plan.cluster_id.clone()));
+        match self.find_own(clusters).await {
+            Some(own) => history.only(&own),
+            None => history.only_damaged(),
+        }
+    }
+
+    /// Returns the addresses whose machines have moved to another cluster.
+    pub(crate) fn addresses_taken_by_others(&self, history: &History) -> BTreeMap<Address, ClusterId> {
+        self.note_journals(history);
+
+        let evidence = self.0.ownership.evidence();
+        let mut taken = history.last_clusters();
+        taken.retain(|_, last| {
+            evidence.owner(last) == Owner::Other && !evidence.has_run_on_our_machines(last)
+        });
+        taken
+    }
+
+    fn note_journals(&self, history: &History) {
+        for past in history.operations() {
+            self.0.ownership.evidence().note_journal(past.id(), &past.ledger().plan);
+        }
+    }
+
+    /// Returns the one of these ids that is this cluster's. Asks the cluster only if that may find one.
+    fn find_own(&self, clusters: BTreeSet<ClusterId>) -> BoxFuture<'_, Option<ClusterId>> {
+        Box::pin(async move {
+            let find = || clusters.iter().find(|cluster| self.owner_of(cluster) == Owner::This).cloned();
+            if !clusters.is_empty() && find().is_none() && self.0.ownership.evidence().own_id().is_none() {
+                let _ = self.id_briefly().await;
+            }
+            find()
+        })
+    }
+
+    pub(crate) fn owner_of(&self, cluster: &ClusterId) -> Owner {
+        self.0.ownership.evidence().owner(cluster)
+    }
+
+    /// Returns the cluster of a running operation, if that is known to be another one.
+    pub(crate) fn other_cluster_of(&self, running: &Snapshot) -> Option<ClusterId> {
+        self.cluster_of(running).filter(|cluster| self.owner_of(cluster) == Owner::Other)
+    }
+
+    /// Returns `false` for a running operation that is, or may be, of another cluster.
+    pub(crate) async fn is_own_run(&self, running: &Snapshot) -> bool {
+        // Only its journal names the cluster of an older release's operation.
+        if self.0.access.real().is_some() {
+            let _ = self.0.ownership.read(&*self.0.journals, &running.id).await;
+            if let Some(cluster) = self.cluster_of(running) {
+                return self.find_own(BTreeSet::from([cluster])).await.is_some();
+            }
+        }
+        self.other_cluster_of(running).is_none()
+    }
+
+    fn cluster_of(&self, running: &Snapshot) -> Option<ClusterId> {
+        running.cluster_id.clone().or_else(|| self.0.ownership.evidence().cluster_of(&running.id).cloned())
+    }
+
+    /// Returns the other clusters that have recently used the folder of the journals and the lock.
+    pub(crate) async fn other_clusters_in_folder(&self) -> BTreeSet<ClusterId> {
+        const RECENT_JOURNALS: usize = 20;
+
+        let mut clusters = BTreeSet::new();
+        let Some(folder) = self.journal_directory().map(FileJournals::in_dir) else { return clusters };
+        for id in folder.list().await.unwrap_or_default().iter().rev().take(RECENT_JOURNALS) {
+            clusters.extend(self.0.ownership.read(&folder, id).await.unwrap_or_default());
+        }
+        clusters.retain(|cluster| self.owner_of(cluster) == Owner::Other);
+        clusters
+    }
+
     /// Checks that the name of the shared [store](crate::ClusterBuilder::store) is not that of another
     /// cluster, as it is in a copied configuration. Planning, starting and resuming do this too, except for a
     /// repair.
@@ -86,10 +106,10 @@ impl Cluster {
     /// this machine. It succeeds if the store or the cluster cannot be read.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] if all journals under that name are of other clusters, and none shares an
-    /// address with the configuration.
+    /// Returns [`Error::Refused`] if all journals under that name are of other clusters, and none of those has
+    /// run on the configured machines.
     pub async fn check_store(&self) -> Result<(), Error> {
-        let Some(Owner::Other(other)) = self.identify_store().await else { return Ok(()) };
+        let Some(StoreOwner::Other(other)) = self.identify_store().await else { return Ok(()) };
 
         let message = format!(
             "the store's name belongs to cluster {other}, and {} leads to another one",
@@ -101,7 +121,7 @@ impl Cluster {
 
     /// Finds out whether the journals in the shared store are this cluster's or another's, and caches that.
     /// Returns `None` without a shared store, or while it is unknown.
-    pub(crate) fn identify_store(&self) -> BoxFuture<'_, Option<&Owner>> {
+    pub(crate) fn identify_store(&self) -> BoxFuture<'_, Option<&StoreOwner>> {
         Box::pin(async move {
             let store = self.0.extras.store.as_ref()?;
             if store.owner().is_none() {
@@ -113,33 +133,27 @@ impl Cluster {
         })
     }
 
-    /// Finds out to which cluster the `journals` of a shared store belong. They are this cluster's if any has
-    /// its id or one of its addresses, and otherwise belong to the cluster of the newest. Returns `None` if
-    /// there are no journals, or if the store or the cluster cannot be read.
-    async fn find_owner(&self, journals: &dyn Journals) -> Option<Owner> {
-        let configured = self.configured_addresses();
-        let mut own_id = None;
-        let mut owner = None;
+    /// Finds out whose name the `journals` of a shared store have. An earlier cluster on the same machines
+    /// passes its name on. Returns `None` without journals, or if the store or the cluster cannot be read.
+    async fn find_owner(&self, journals: &dyn Journals) -> Option<StoreOwner> {
+        let ownership = &self.0.ownership;
+        let mut newest = None;
 
         for id in journals.list().await.ok()?.iter().rev() {
-            let plan = match read_plan(journals, id).await {
-                Ok(Some(plan)) => plan,
-                Err(error) if error.kind().is_transient() => return None,
-                Ok(None) | Err(_) => continue,
-            };
-            if configured.shares_address_with(&plan) {
-                return Some(Owner::This);
+            let Some(cluster) = ownership.read(journals, id).await.ok()? else { continue };
+            if ownership.evidence().has_run_on_our_machines(&cluster) {
+                return Some(StoreOwner::This);
             }
 
-            if own_id.is_none() {
-                own_id = Some(self.id().await.ok()?);
+            if ownership.evidence().own_id().is_none() {
+                self.id().await.ok()?;
             }
-            if own_id.as_ref() == Some(&plan.cluster_id) {
-                return Some(Owner::This);
+            if self.owner_of(&cluster) == Owner::This {
+                return Some(StoreOwner::This);
             }
-            owner.get_or_insert(Owner::Other(plan.cluster_id));
+            newest.get_or_insert(cluster);
         }
-        owner
+        newest.map(StoreOwner::Other)
     }
 
     pub(crate) async fn must_be_cluster(&self, wanted: &ClusterId) -> Result<(), Error> {
@@ -154,10 +168,8 @@ impl Cluster {
             Err(error) => error,
         };
 
-        // The cluster does not answer, so trust a journal that is local, or that names a configured address.
-        let is_trusted =
-            self.configured_addresses().trusts_journal(self.0.extras.store.as_ref(), past.id(), plan).await;
-        if is_trusted { Ok(()) } else { Err(error) }
+        self.0.ownership.evidence().note_journal(past.id(), plan);
+        if self.owner_of(&plan.cluster_id) == Owner::This { Ok(()) } else { Err(error) }
     }
 
     fn must_be_same_id(&self, wanted: &ClusterId, found: ClusterId) -> Result<(), Error> {
@@ -171,10 +183,5 @@ impl Cluster {
         let late =
             Error::unreadable(PortErrorKind::Deadline, "the cluster cannot be read: no node answers in time");
         tokio::time::timeout(OPTIONAL_READ_DEADLINE, self.id()).await.unwrap_or(Err(late))
-    }
-
-    fn configured_addresses(&self) -> ConfiguredAddresses {
-        let seeds = self.0.access.real().map_or(&[][..], |real| &real.resolved.seeds);
-        ConfiguredAddresses::new(seeds, &self.inventory())
     }
 }

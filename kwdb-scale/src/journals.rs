@@ -37,6 +37,7 @@ impl Cluster {
     /// while the cluster is down.
     ///
     /// If clusters share a journal location, the result includes the operations of all of them.
+    /// [`only_own`](Self::only_own) removes those of the others.
     ///
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
@@ -83,7 +84,7 @@ impl Cluster {
             }
 
             let now = self.ports().clock.now();
-            let history = if let Ok(Some(running)) = self.progress().await {
+            let history = if let Ok(Some(running)) = self.progress_of_any_cluster().await {
                 history.with_running(now, |past| past.id() == running.id)
             } else {
                 // The label of the lock contains the id of the plan.

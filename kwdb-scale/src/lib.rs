@@ -272,6 +272,7 @@ mod review;
 
 mod network;
 mod operation;
+mod ownership;
 mod status;
 
 mod journals;

@@ -377,7 +377,7 @@ impl Cluster {
     async fn unwatched_decommission(&self, observation: &Observation) -> Option<Unwatched> {
         let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
         // If the lock cannot be read, assume that no operation guards these ranges.
-        if ranges == 0 || matches!(self.ports().lock.holder().await, Ok(Some(_))) {
+        if ranges == 0 || self.lock_holder().await.is_some() {
             return None;
         }
 

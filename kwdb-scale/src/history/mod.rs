@@ -9,10 +9,13 @@ mod past;
 mod read;
 mod revision;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kwdb_scale_core::execute::{Changed, End, Ledger};
-use kwdb_scale_core::topology::ClusterId;
+use kwdb_scale_core::topology::{Address, ClusterId};
+
+use crate::ownership::members_before;
 
 pub(crate) use journal_id::{new_journal_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
@@ -88,6 +91,23 @@ impl History {
             Entry::Damaged(_) => true,
         });
         self
+    }
+
+    pub(crate) fn only_damaged(mut self) -> Self {
+        self.0.retain(|entry| matches!(entry, Entry::Damaged(_)));
+        self
+    }
+
+    /// Returns the cluster that has last had a node at each address, and so may have its store there.
+    pub(crate) fn last_clusters(&self) -> BTreeMap<Address, ClusterId> {
+        let mut clusters = BTreeMap::new();
+        for Ledger { plan, started, .. } in self.operations().map(Past::ledger) {
+            let started = started.iter().filter_map(|host| plan.request.inventory.hosts.get(host));
+            for address in members_before(plan).chain(started.map(|host| host.address.clone())) {
+                clusters.entry(address).or_insert_with(|| plan.cluster_id.clone());
+            }
+        }
+        clusters
     }
 
     /// Returns all operations, newest first.

@@ -25,6 +25,20 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] if the event log beside the operation lock cannot be read.
     pub fn running(&self) -> Result<Option<Snapshot>, Error> {
+        Ok(self.running_in_folder()?.filter(|running| self.other_cluster_of(running).is_none()))
+    }
+
+    /// Describes who holds the lock, unless that is an operation of another cluster.
+    #[doc(hidden)]
+    pub async fn lock_holder(&self) -> Option<String> {
+        let holder = self.ports().lock.holder().await.ok()??;
+        match self.running_in_folder() {
+            Ok(Some(running)) if self.store().is_none() && !self.is_own_run(&running).await => None,
+            _ => Some(holder),
+        }
+    }
+
+    pub(super) fn running_in_folder(&self) -> Result<Option<Snapshot>, Error> {
         match self.open_event_log()? {
             Some(mut reader) => reader.snapshot().map_err(|e| self.event_log_error(&e)),
             None => Ok(self.running_here().map(|operation| operation.snapshot())),
@@ -40,8 +54,15 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] if the store cannot be read, unless the operation runs on this machine.
     pub async fn progress(&self) -> Result<Option<Snapshot>, Error> {
-        let Some(store) = self.store() else { return self.running() };
-        self.shared_or_local(remote::Reader::new(store).snapshot().await, || self.running())
+        Ok(match self.progress_of_any_cluster().await? {
+            Some(running) if self.is_own_run(&running).await => Some(running),
+            _ => None,
+        })
+    }
+
+    pub(crate) async fn progress_of_any_cluster(&self) -> Result<Option<Snapshot>, Error> {
+        let Some(store) = self.store() else { return self.running_in_folder() };
+        self.shared_or_local(remote::Reader::new(store).snapshot().await, || self.running_in_folder())
     }
 
     /// Subscribes to the operation that [`progress`](Self::progress) finds.
@@ -53,6 +74,13 @@ impl Cluster {
     /// See [`progress`](Self::progress). Also returns [`Error::Port`] if the operation runs on a machine that
     /// shares only a custom lock with this one.
     pub async fn follow(&self) -> Result<Option<Events>, Error> {
+        if self.0.access.real().is_some()
+            && let Ok(Some(running)) = self.progress_of_any_cluster().await
+            && !self.is_own_run(&running).await
+        {
+            return Ok(None);
+        }
+
         if let Some(store) = self.store() {
             // Wait for a store that is down as long as the operation does.
             let patience = self.policy().stall_after.unsigned_abs().saturating_add(OUTAGE_NOTICED);

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use kwdb_scale_core::execute::{ExecuteError, Progress};
 use kwdb_scale_core::ports::{LockGuard, OperationLock, PortError, PortErrorKind};
 use kwdb_scale_core::warning::{Warning, WarningKind};
+use tracing::Instrument as _;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -20,14 +21,17 @@ const OTHERS_ARE_OUT: &str = "the store's lock keeps other machines out now";
 
 /// A lock that this process holds. Acquiring it shares the guard, so that a call takes the lock only once.
 #[derive(Clone, Debug)]
-pub(crate) struct HeldLock(Arc<dyn LockGuard>);
+pub(crate) struct HeldLock {
+    guard: Arc<dyn LockGuard>,
+    cluster: String,
+}
 
 impl HeldLock {
     /// Releases the lock for all clones. Dropping them does so too, but may not finish before the process
     /// exits.
     pub(crate) async fn unlock(&self) {
-        if let Err(error) = self.0.release().await {
-            tracing::warn!(error = %error.chain(), "the operation lock is left to expire");
+        if let Err(error) = self.guard.release().await {
+            tracing::warn!(cluster = self.cluster, error = %error.chain(), "the operation lock is left to expire");
         }
     }
 
@@ -54,19 +58,19 @@ impl OperationLock for HeldLock {
 #[deny(clippy::missing_trait_methods)]
 impl LockGuard for HeldLock {
     fn held_until(&self) -> Option<Timestamp> {
-        self.0.held_until()
+        self.guard.held_until()
     }
 
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
-        self.0.extend(length).await
+        self.guard.extend(length).await
     }
 
     fn shorten(&self) {
-        self.0.shorten();
+        self.guard.shorten();
     }
 
     fn lapses(&self) -> Result<u32, PortError> {
-        self.0.lapses()
+        self.guard.lapses()
     }
 
     /// Does nothing, because a repair shares the lock with the operations that it undoes.
@@ -80,8 +84,7 @@ impl Cluster {
     pub(crate) async fn lock(&self, label: &str) -> Result<Arc<HeldLock>, Error> {
         self.check_store().await?;
 
-        let guard = self.ports().lock.acquire(label).await.map_err(|e| self.lock_error(e))?;
-        Ok(Arc::new(HeldLock(guard.into())))
+        self.hold(self.ports().lock.acquire(label)).await
     }
 
     /// If the lock's last holder has died during an action, others must wait for that action's deadline, but
@@ -90,8 +93,17 @@ impl Cluster {
         // If the shared store belongs to another cluster, this makes the repair use this machine's lock.
         self.identify_store().await;
 
-        let guard = self.ports().lock.acquire_for_repair(label).await.map_err(|e| self.lock_error(e))?;
-        Ok(Arc::new(HeldLock(guard.into())))
+        self.hold(self.ports().lock.acquire_for_repair(label)).await
+    }
+
+    async fn hold(
+        &self,
+        acquiring: impl Future<Output = Result<Box<dyn LockGuard>, PortError>>,
+    ) -> Result<Arc<HeldLock>, Error> {
+        let cluster = self.label().to_owned();
+        let guard = acquiring.instrument(tracing::error_span!("lock", cluster)).await;
+        let guard = guard.map_err(|error| self.lock_error(error))?.into();
+        Ok(Arc::new(HeldLock { guard, cluster }))
     }
 
     /// Keeps trying to take the shared store's lock for a repair that runs on a local journal, so that no
@@ -125,11 +137,23 @@ impl Cluster {
 
     /// Converts an error from taking the lock. Returns [`Error::Busy`] only if another operation holds it.
     pub(super) fn lock_error(&self, error: PortError) -> Error {
-        let running = self.running();
+        let running = self.running_in_folder();
         if error.kind() != PortErrorKind::Denied {
             return Error::port("cannot take the operation lock", error);
         }
         let Ok(Some(running)) = running else { return Error::Busy(error) };
+
+        if let Some(other) = self.other_cluster_of(&running) {
+            let label = running.label.iter().map(|label| format!("'{}' ", label.escape_debug()));
+            let why = format!(
+                "the cluster {}with the id {other} shares this journal directory and its lock, and runs a {}; pause \
+                 that with its own configuration, or wait for its end if it is a repair; once both are idle, give \
+                 each cluster its own journal directory",
+                String::from_iter(label),
+                running.goal
+            );
+            return Error::Busy(PortError::new(PortErrorKind::Denied, why));
+        }
 
         let by = running.by.as_deref().unwrap_or("somebody");
         let since = running.since.strftime("%Y-%m-%d %H:%M:%SZ");

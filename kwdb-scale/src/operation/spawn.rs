@@ -43,11 +43,13 @@ impl Operation {
             step: ledger.cursor,
             by: Some(by),
             undoing: is_undo,
+            label: Some(cluster.label().to_owned()),
             last_progress: Some(progressed),
             ..Snapshot::new(id, &ledger.plan, began, clock.now())
         };
 
-        let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());
+        // At a lower level, a log of only warnings would lack the span, and so the cluster.
+        let span = tracing::error_span!("operation", id = %snapshot.id, cluster = cluster.label());
         tracing::info!(
             parent: &span,
             operation = %snapshot.id,
@@ -62,11 +64,15 @@ impl Operation {
             // A request to pause that is still there was meant for an earlier run.
             pause_request::remove_request_file(directory);
             let events = add_recorder(&mut recorders);
-            tokio::spawn(progress::record(directory.to_owned(), snapshot.clone(), events))
+            tokio::spawn(
+                progress::record(directory.to_owned(), snapshot.clone(), events).instrument(span.clone()),
+            )
         });
         let shared_log = cluster.store().map(|store| {
             let events = add_recorder(&mut recorders);
-            tokio::spawn(progress::remote::record(store.clone(), snapshot.clone(), events))
+            tokio::spawn(
+                progress::remote::record(store.clone(), snapshot.clone(), events).instrument(span.clone()),
+            )
         });
 
         let (end, ended) = watch::channel(None);

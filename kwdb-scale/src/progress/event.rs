@@ -8,6 +8,7 @@ use futures_util::Stream;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{End, Progress, WaitReason};
 use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_core::warning::Warning;
 use kwdb_scale_core::words::{about, size};
 use serde::{Deserialize, Serialize, Serializer};
@@ -75,6 +76,12 @@ pub struct Snapshot {
     pub warnings: Vec<Warning>,
     /// Its result.
     pub end: Option<End>,
+    /// Its cluster. `None` if a release before 0.1.8 runs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<ClusterId>,
+    /// The label of that cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
 }
 
 impl Snapshot {
@@ -84,6 +91,8 @@ impl Snapshot {
         Self {
             id,
             goal: text::describe_goal(plan),
+            cluster_id: Some(plan.cluster_id.clone()),
+            label: None,
             began,
             since,
             ended: None,
@@ -346,6 +355,8 @@ mod tests {
             ended: None,
             by: Some("ops@bastion".to_owned()),
             pid: 7,
+            cluster_id: None,
+            label: None,
             undoing: false,
             step: 2,
             of: 4,

@@ -56,6 +56,10 @@ impl Cluster {
         let spec = &real.resolved;
 
         config.doubts.clone_from(&spec.doubts);
+        // With a shared store, the folder has neither the lock nor new journals.
+        if self.store().is_none() {
+            config.neighbours = self.other_clusters_in_folder().await;
+        }
         if real.ignores_credentials() {
             let message = "the given credentials are not used, because the configuration has secure = false";
             config

@@ -18,6 +18,7 @@ use kwdb_scale_core::topology::{HostName, NodeClass};
 use super::SharedRows;
 use crate::access::no_journal;
 use crate::cluster::Cluster;
+use crate::history::FinishedOperations;
 use crate::history::Past;
 
 /// Supplies these inputs to core.
@@ -118,15 +119,19 @@ impl Cluster {
         }
     }
 
-    /// Adds to `details` the nodes whose process is known to have exited because an operation stopped it.
+    /// Adds to `details` the nodes whose process is known to have exited because an operation stopped it, and
+    /// the addresses that another cluster has taken since.
     pub(crate) async fn add_stopped_nodes(&self, observation: &Observation, details: &mut Details) {
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
         // If the journals cannot be read, assume that a removed node died and was not stopped by an
         // operation. That is the safe assumption.
         if has_removed
             && let Some(cluster) = observation.cluster_id.known()
-            && let Ok(history) = self.history_of(cluster).await
+            && let Ok(history) = self.read_history(&FinishedOperations::new()).await
         {
+            details.taken = self.addresses_taken_by_others(&history);
+
+            let history = history.only(cluster);
             details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
         }
     }

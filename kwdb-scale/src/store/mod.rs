@@ -27,13 +27,13 @@ pub(crate) struct Store {
     /// `true` if the caller chose `local` for new journals. An outage of the store is then tolerated, and
     /// only repairs may start.
     pub(crate) is_bypassed: bool,
-    owner: Arc<OnceLock<Owner>>,
+    owner: Arc<OnceLock<StoreOwner>>,
     claim: Arc<Mutex<Weak<Claim>>>,
 }
 
 /// The cluster whose journals a shared store holds.
 #[derive(Debug)]
-pub(crate) enum Owner {
+pub(crate) enum StoreOwner {
     This,
     Other(ClusterId),
 }
@@ -43,18 +43,18 @@ impl Store {
         Self { shared, local, is_bypassed, owner: Arc::default(), claim: Arc::default() }
     }
 
-    pub(crate) fn owner(&self) -> Option<&Owner> {
+    pub(crate) fn owner(&self) -> Option<&StoreOwner> {
         self.owner.get()
     }
 
-    pub(crate) fn set_owner(&self, owner: Owner) {
+    pub(crate) fn set_owner(&self, owner: StoreOwner) {
         self.owner.get_or_init(|| owner);
     }
 
     pub(crate) fn shared(&self) -> Option<&Arc<dyn SharedStore>> {
         match self.owner() {
-            Some(Owner::Other(_)) => None,
-            Some(Owner::This) | None => Some(&self.shared),
+            Some(StoreOwner::Other(_)) => None,
+            Some(StoreOwner::This) | None => Some(&self.shared),
         }
     }
 

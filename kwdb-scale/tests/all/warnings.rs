@@ -79,6 +79,7 @@ async fn warning_of_a_failed_hook_is_not_logged_again_by_a_resume() {
     let text = log.text();
     assert_eq!(text.lines().count(), 1, "{text}");
     assert!(text.contains("kind=HookFailed node=4 hook=leaving"), "{text}");
+    assert!(text.contains(r#"cluster="simulation""#), "{text}");
 }
 
 #[tokio::test]

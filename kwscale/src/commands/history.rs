@@ -1,14 +1,10 @@
 //! `history`: lists the operations of a cluster, or shows one of them.
 
-use std::collections::BTreeSet;
-
 use kwdb_scale::{Cluster, History, Past};
-use kwdb_scale_core::topology::ClusterId;
 
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::open_with;
-use crate::screen::next_steps::PATIENCE;
 use crate::screen::operations::{Overview, print_details, print_list};
 use crate::screen::suggested_commands::command_in;
 use crate::terminal::Ui;
@@ -32,20 +28,16 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
 }
 
 async fn without_other_clusters(ui: &Ui, cluster: &Cluster, history: History) -> History {
-    let ids: BTreeSet<&ClusterId> = history.operations().map(|past| &past.ledger().plan.cluster_id).collect();
-    if ids.len() < 2 {
-        return history;
+    let own = cluster.only_own(history.clone()).await;
+    if own.operations().next().is_some() || history.operations().next().is_none() {
+        return own;
     }
 
-    match tokio::time::timeout(PATIENCE, cluster.id()).await {
-        Ok(Ok(id)) => history.only(&id),
-        _ => {
-            ui.say(
-                "warning: the cluster's id cannot be read, so operations of other clusters are listed too",
-            );
-            history
-        }
-    }
+    ui.say(
+        "warning: none of these operations is known to be this cluster's; give each cluster its id and its own \
+         journal directory in [cluster]",
+    );
+    history
 }
 
 /// Finds an operation by its number, or by a prefix of its id or of its plan's id. Numbers count from the
@@ -130,7 +122,7 @@ mod tests {
         let cluster =
             cluster_with_journals(dir.path(), &[DONE_SCALE_IN, DONE_SCALE_OUT, CRASHED_SCALE_IN]).await;
         let global = global();
-        let overview = Overview::read(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
+        let overview = Overview::read_all(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
 
         assert_screen("history", |size| {
             with_zeroed_times(&operations_table(&overview.survey.history, Some(size)))
@@ -143,7 +135,7 @@ mod tests {
         let cluster =
             cluster_with_journals(dir.path(), &[DONE_SCALE_IN, DONE_SCALE_OUT, CRASHED_SCALE_IN]).await;
         let global = global();
-        let overview = Overview::read(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
+        let overview = Overview::read_all(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
 
         // The temporary directory differs in each run, so the snapshot has "j" instead.
         let directory = cluster.journal_directory().unwrap().to_str().unwrap();
@@ -158,7 +150,7 @@ mod tests {
         let cluster =
             cluster_with_journals(dir.path(), &[DONE_SCALE_IN, DONE_SCALE_OUT, CRASHED_SCALE_IN]).await;
         let global = global();
-        let overview = Overview::read(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
+        let overview = Overview::read_all(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
 
         assert_screen("status_after_a_crash", |_| with_zeroed_times(&overview.last_text()));
     }

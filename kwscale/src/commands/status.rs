@@ -93,7 +93,7 @@ pub(crate) async fn status(
         return Ok(rows.as_ref().map_or(Exit::Done, rows::exit_of));
     }
 
-    let holder = cluster.ports().lock.holder().await.ok().flatten();
+    let holder = cluster.lock_holder().await;
     let is_locked = holder.is_some();
     match (&overview.running, &holder) {
         (Some(_), _) => {}
@@ -133,7 +133,7 @@ async fn explain_outage(ui: &Ui, cluster: &Cluster, error: Error) -> Failure {
     }
 
     let (hosts, history) = join(ask_hosts(cluster), cluster.journalled()).await;
-    let outage = Outage::new(&hosts, &history.unwrap_or_default());
+    let outage = Outage::new(&hosts, &cluster.only_own(history.unwrap_or_default()).await);
     let lines = outage.lines();
 
     let mut failure = Failure::from(error);

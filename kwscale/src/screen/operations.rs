@@ -31,19 +31,24 @@ pub(crate) struct Overview<'a> {
     pub(crate) running: Option<Snapshot>,
     /// `false` if the journals could not be read.
     is_known: bool,
+    /// Some journals were left out, because they are not known to be this cluster's.
+    has_others: bool,
 }
 
 impl<'a> Overview<'a> {
-    /// Reads the journals without contacting the cluster. `given` is the directory in `--journal`.
+    /// Reads this cluster's journals, even while it is down. `given` is the directory in `--journal`.
     pub(crate) async fn read(
         global: &'a Global,
         given: Option<&Path>,
         cluster: &Cluster,
     ) -> Result<Self, Failure> {
-        Self::from_history(global, given, cluster, cluster.recent_history().await?).await
+        let all = cluster.recent_history().await?;
+        let own = cluster.only_own(all.clone()).await;
+        let has_others = own.operations().count() < all.operations().count();
+        Ok(Self { has_others, ..Self::from_history(global, given, cluster, own).await? })
     }
 
-    /// Like [`read`](Self::read), with all old operations.
+    /// Like [`read`](Self::read), with all old operations, and those of other clusters.
     pub(crate) async fn read_all(
         global: &'a Global,
         given: Option<&Path>,
@@ -63,6 +68,7 @@ impl<'a> Overview<'a> {
             survey: Survey::new(global, journals, history),
             running: cluster.progress().await?,
             is_known: true,
+            has_others: false,
         })
     }
 
@@ -70,7 +76,7 @@ impl<'a> Overview<'a> {
     pub(crate) fn empty(global: &'a Global, cluster: &Cluster) -> Self {
         let journals = JournalPlace::new(cluster, None);
         let survey = Survey::new(global, journals, History::default());
-        Self { survey, running: None, is_known: false }
+        Self { survey, running: None, is_known: false, has_others: false }
     }
 
     /// Returns the most relevant operation: the newest unfinished one, or else the one that ended last.
@@ -83,6 +89,10 @@ impl<'a> Overview<'a> {
         match self.last() {
             Some(past) => format!("last operation: {}", self.text(past)),
             None if !self.is_known => "last operation: unknown".to_owned(),
+            None if self.has_others => format!(
+                "no operation of this cluster is known in {}; if those there are its own, set its id in [cluster]",
+                self.survey.journals
+            ),
             None => format!("no operation is recorded in {}", self.survey.journals),
         }
     }

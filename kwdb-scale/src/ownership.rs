@@ -1,0 +1,286 @@
+//! Decides which cluster a journal belongs to, in a folder and in a shared store alike.
+//!
+//! Each journal names its cluster, so the question is which id is ours. A configured `id` decides, and then the
+//! cluster's answer. Without both, addresses are the only evidence. A single one proves nothing, because two
+//! files can list the same spare, and a host can move to another cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use kwdb_scale_core::execute::{Record, SeedRules};
+use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::ports::{Journals, PortError};
+use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::topology::{Address, ClusterId, NodeClass};
+
+type Addresses = BTreeSet<Address>;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Owner {
+    This,
+    Other,
+    Unknown,
+}
+
+/// What the configuration, the cluster and the journals have shown so far.
+#[derive(Default)]
+pub(crate) struct Evidence {
+    configured_id: Option<ClusterId>,
+    answer: Option<ClusterId>,
+    seeds: Addresses,
+    hosts: Addresses,
+    /// By the id of the journal, so the newest is last.
+    journals: BTreeMap<String, Summary>,
+    /// The seeds that only a journal has supplied, each with the cluster of that journal.
+    fallback_seeds: BTreeMap<Address, ClusterId>,
+}
+
+/// The SQL addresses in a plan.
+struct Summary {
+    cluster: ClusterId,
+    /// The hosts of the configuration from which it was made.
+    listed: Addresses,
+    before: Addresses,
+    after: Addresses,
+    gateways: Vec<Address>,
+}
+
+pub(crate) struct Ownership(Mutex<Evidence>);
+
+impl Ownership {
+    pub(crate) fn new(configured_id: Option<ClusterId>, seeds: &[Address], inventory: &Inventory) -> Self {
+        let seeds = seeds.iter().cloned().collect();
+        Self(Mutex::new(Evidence {
+            configured_id,
+            seeds,
+            hosts: listed_in(inventory),
+            ..Evidence::default()
+        }))
+    }
+
+    pub(crate) fn evidence(&self) -> MutexGuard<'_, Evidence> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a journal to the evidence, and returns its cluster. Returns `None` if it is empty or damaged.
+    pub(crate) async fn read(
+        &self,
+        journals: &dyn Journals,
+        id: &str,
+    ) -> Result<Option<ClusterId>, PortError> {
+        if self.evidence().cluster_of(id).is_none() {
+            match journals.first(id).await.map(|first| Some(first?.record)) {
+                Ok(Some(Record::Begun { plan })) => self.evidence().note_journal(id, &plan),
+                Err(error) if error.kind().is_transient() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(self.evidence().cluster_of(id).cloned())
+    }
+
+    /// Reads the journals that the choice of seeds needs: with an id the newest of that cluster, and otherwise
+    /// all.
+    pub(crate) async fn read_for_seeds(&self, journals: &dyn Journals) {
+        for id in journals.list().await.unwrap_or_default().iter().rev() {
+            let Ok(cluster) = self.read(journals, id).await else { return };
+            if cluster.is_some() && cluster == self.evidence().configured_id {
+                return;
+            }
+        }
+    }
+}
+
+impl Evidence {
+    pub(crate) fn owner(&self, cluster: &ClusterId) -> Owner {
+        if let Some(own) = self.own_id() {
+            return if own == cluster { Owner::This } else { Owner::Other };
+        }
+
+        let mut candidates = self.clusters();
+        let has_journal = candidates.contains(cluster);
+        candidates.retain(|candidate| self.has_run_on_our_machines(candidate));
+        if candidates.contains(cluster) {
+            return if candidates.len() == 1 { Owner::This } else { Owner::Unknown };
+        }
+
+        // A seed alone may be a load balancer, or another name of a member.
+        let would_show = !self.hosts.is_empty() || !candidates.is_empty();
+        if has_journal && would_show { Owner::Other } else { Owner::Unknown }
+    }
+
+    pub(crate) fn own_id(&self) -> Option<&ClusterId> {
+        self.configured_id.as_ref().or(self.answer.as_ref())
+    }
+
+    pub(crate) fn cluster_of(&self, journal: &str) -> Option<&ClusterId> {
+        Some(&self.journals.get(journal)?.cluster)
+    }
+
+    pub(crate) fn note_answer(&mut self, cluster: &ClusterId) {
+        self.answer = Some(cluster.clone());
+    }
+
+    pub(crate) fn note_journal(&mut self, id: &str, plan: &Plan) {
+        self.journals.entry(id.to_owned()).or_insert_with(|| Summary::of(plan));
+    }
+
+    /// Returns `true` if the journals of a cluster describe the configured machines. That also holds for an
+    /// earlier cluster on the same ones.
+    pub(crate) fn has_run_on_our_machines(&self, cluster: &ClusterId) -> bool {
+        let journals = self.journals_of(cluster);
+        let joined = Addresses::from_iter(journals.clone().flat_map(|plan| &plan.after - &plan.before));
+        // The hosts that have joined were spares, so they count only together with all others, or with an older
+        // member.
+        let is_mostly_among = |some: &Addresses, others: &Addresses| {
+            let shared = some & others;
+            2 * shared.len() > some.len() && (shared == *some || !shared.is_subset(&joined))
+        };
+
+        let configured = &self.seeds | &self.hosts;
+        let is_configured = |members: &Addresses, plan: &Summary| {
+            // A configuration need not list every member.
+            let listed = members & &plan.listed;
+            is_mostly_among(if listed.is_subset(&joined) { members } else { &listed }, &configured)
+        };
+
+        is_mostly_among(&self.seeds, &self.all_members_of(cluster))
+            || journals
+                .clone()
+                .any(|plan| is_configured(&plan.before, plan) || is_configured(&plan.after, plan))
+    }
+
+    /// Returns the remaining members of our last operation, which are asked if no configured address answers.
+    pub(crate) fn choose_fallback_seeds(&mut self) -> Vec<Address> {
+        let own = self.clusters().into_iter().find(|cluster| self.owner(cluster) == Owner::This);
+        let Some(own) = own.cloned() else { return Vec::new() };
+        if self.configured_id.is_none() && self.all_members_of(&own).is_disjoint(&self.seeds) {
+            return Vec::new();
+        }
+
+        let mut seeds = self.journals_of(&own).last().map(|plan| plan.gateways.clone()).unwrap_or_default();
+        seeds.retain(|seed| !self.seeds.contains(seed) && !self.hosts.contains(seed));
+        self.fallback_seeds = seeds.iter().map(|seed| (seed.clone(), own.clone())).collect();
+        seeds
+    }
+
+    pub(crate) fn seed_rules(&self) -> SeedRules {
+        let mut rules = SeedRules { cluster_id: self.configured_id.clone(), ..SeedRules::default() };
+        if self.configured_id.is_some() {
+            return rules;
+        }
+
+        rules.journalled.clone_from(&self.fallback_seeds);
+        for cluster in self.clusters() {
+            if self.answer.as_ref() != Some(cluster) && !self.has_run_on_our_machines(cluster) {
+                rules.strangers.insert(cluster.clone(), self.all_members_of(cluster));
+            }
+        }
+        rules
+    }
+
+    fn clusters(&self) -> BTreeSet<&ClusterId> {
+        self.journals.values().map(|plan| &plan.cluster).collect()
+    }
+
+    fn journals_of(&self, cluster: &ClusterId) -> impl Iterator<Item = &Summary> + Clone {
+        self.journals.values().filter(move |plan| plan.cluster == *cluster)
+    }
+
+    fn all_members_of(&self, cluster: &ClusterId) -> Addresses {
+        self.journals_of(cluster).flat_map(|plan| &plan.before | &plan.after).collect()
+    }
+}
+
+impl Summary {
+    fn of(plan: &Plan) -> Self {
+        let inventory = &plan.request.inventory;
+        let sql_address = |address: Address| {
+            let gateway = plan.gateways.iter().find(|gateway| gateway.address == address);
+            let host = inventory.hosts.values().find(|host| host.address == address);
+            let known = gateway.map(|gateway| gateway.sql_address.clone());
+            known.or_else(|| host?.sql_address.clone()).unwrap_or(address)
+        };
+
+        let before = Addresses::from_iter(members_before(plan).map(sql_address));
+        let leaving = plan.leaving.iter().map(|node| sql_address(node.address.clone())).collect();
+        let joining = plan.change.add.iter().filter_map(|host| inventory.hosts.get(host));
+        let mut after = &before - &leaving;
+        after.extend(joining.map(|host| sql_address(host.address.clone())));
+
+        let gateways = plan.gateways.iter().map(|gateway| gateway.sql_address.clone()).collect();
+        Self { cluster: plan.cluster_id.clone(), listed: listed_in(inventory), before, after, gateways }
+    }
+}
+
+/// Returns the RPC addresses of the nodes that were not removed when a plan was made.
+pub(crate) fn members_before(plan: &Plan) -> impl Iterator<Item = Address> {
+    let members = plan.fingerprint.nodes.values().filter(|node| node.class != NodeClass::Removed);
+    members.filter_map(|node| node.address.known().cloned().map(Address::new))
+}
+
+fn listed_in(inventory: &Inventory) -> Addresses {
+    inventory.hosts.values().map(|host| host.sql_address.as_ref().unwrap_or(&host.address).clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is a machine.
+    fn addresses(letters: &str) -> Addresses {
+        letters.chars().map(|letter| Address::new(format!("{letter}:26257"))).collect()
+    }
+
+    /// `states` are the members of the cluster `north`, between its operations.
+    fn evidence(seeds: &str, hosts: &str, states: &[&str]) -> Evidence {
+        let mut evidence =
+            Evidence { seeds: addresses(seeds), hosts: addresses(hosts), ..Evidence::default() };
+        for (number, pair) in states.windows(2).enumerate() {
+            let [before, after] = [pair[0], pair[1]].map(addresses);
+            let gateways = Vec::from_iter(after.clone());
+            let plan = Summary { cluster: "north".into(), listed: &before | &after, before, after, gateways };
+            evidence.journals.insert(number.to_string(), plan);
+        }
+        evidence
+    }
+
+    #[test]
+    fn addresses_decide_without_an_id_or_an_answer() {
+        for (case, hosts, states, owner) in [
+            ("many new spares", "abcdtuvwxyz", &["abc", "abcd"][..], Owner::This),
+            ("only the new members", "defz", &["abc", "def"], Owner::This),
+            ("a dead member's table is gone", "abz", &["abcd", "abc"], Owner::This),
+            ("nothing in common", "xyz", &["abc", "abcd"], Owner::Other),
+            ("a shared spare", "xyzd", &["abc", "abcd", "bcd"], Owner::Other),
+            ("two of three were shared spares", "xyzde", &["abc", "abd", "ade"], Owner::Other),
+            ("a host has moved", "xyza", &["abcd", "bcd"], Owner::Other),
+        ] {
+            let mut evidence = evidence(hosts, hosts, states);
+
+            assert_eq!(evidence.owner(&"north".into()), owner, "{case}");
+            assert_eq!(evidence.seed_rules().strangers.is_empty(), owner == Owner::This, "{case}");
+            assert!(owner == Owner::This || evidence.choose_fallback_seeds().is_empty(), "{case}");
+        }
+    }
+
+    #[test]
+    fn cluster_whose_members_were_all_replaced_is_found_through_its_first_journal() {
+        let mut evidence = evidence("a", "", &["abc", "bcd", "cde", "def", "efg", "fgh"]);
+
+        assert_eq!(evidence.choose_fallback_seeds(), Vec::from_iter(addresses("fgh")));
+        assert_eq!(evidence.seed_rules().journalled.len(), 3);
+    }
+
+    #[test]
+    fn configured_id_decides_before_the_answer_and_that_before_addresses() {
+        let north = &"north".into();
+        let mut evidence = evidence("x", "", &["abc", "abcd"]);
+        assert_eq!(evidence.owner(north), Owner::Unknown);
+
+        evidence.note_answer(north);
+        assert_eq!(evidence.owner(north), Owner::This);
+
+        evidence.configured_id = Some("south".into());
+        assert_eq!(evidence.owner(north), Owner::Other);
+    }
+}
