@@ -1,7 +1,9 @@
 //! A service that manages two clusters. It adds and removes nodes, reports progress to a web client, and
 //! resumes interrupted operations after a restart.
 //!
-//! `cargo run --example service -- north.toml add n5 south.toml remove n4`
+//! `cargo run --example service -- north/cluster.toml add n5 south/cluster.toml remove n4`
+//!
+//! Each file has its cluster's `id`, and lies in a folder of its own, which gets the journals and the lock.
 //!
 //! Each file configures SSH access to its hosts. The cluster's state is read over SQL, and nodes are
 //! decommissioned over the admin RPC.

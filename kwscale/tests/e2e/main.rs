@@ -36,6 +36,7 @@ mod in_memory;
 mod init;
 mod lab;
 mod middle;
+mod neighbours;
 mod netns;
 mod netns_certificates;
 mod netns_deploy;
@@ -191,6 +192,20 @@ const SYSTEMD: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    both(
+        "neighbours_that_are_off_never_lead_to_the_other",
+        neighbours::site_that_is_off_never_leads_to_the_other,
+    ),
+    sim_only(
+        "neighbours_repair_once_the_other_is_paused",
+        neighbours::repair_runs_once_the_other_site_is_paused,
+        "only its lab has a policy to delay",
+    ),
+    sim_only(
+        "neighbours_share_few_connections",
+        neighbours::more_controllers_than_connections_share_a_server,
+        NO_CLUSTER,
+    ),
     sim_only(
         "power_cut_loop_ends_honestly",
         power_cut::script::loop_ends_honestly_and_resets_its_setting,
