@@ -22,7 +22,7 @@ struct Site<'a> {
 
 impl<'a> Site<'a> {
     fn new(case: &'a Case, label: &str, folder: &std::path::Path) -> Self {
-        let lab = case.lab(4, 20, &["--ranges", "4"]);
+        let lab = case.lab(4, 10, &["--ranges", "100"]);
         lab.lab_command("add", &[]);
         let id = lab.status().0["cluster_id"].as_str().unwrap().to_owned();
         let files = ["", "-bare"].map(|suffix| format!("{}/{label}{suffix}.toml", folder.display()));
@@ -123,12 +123,9 @@ pub(crate) fn repair_runs_once_the_other_site_is_paused(case: &Case) {
     south.switch_off(&["n4"]);
     let repair = south.plan(&["scale-in", "n4", "--gone"]);
 
-    // North then waits between the samples that prove its node empty.
-    north.edit(|text| {
-        let spacing = text.lines().find(|line| line.starts_with("sample_spacing")).unwrap();
-        text.replace(spacing, "sample_spacing = \"2m\"")
-    });
-    let scale_in = north.plan(&["scale-in", "n2"]);
+    // North's operation must outlast everything that south tries.
+    north.lab.sql(&["SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '1KiB'"]);
+    let scale_in = north.plan(&["scale-in", "n2", "--pace", "server"]);
     let running = case.start(&["--cluster", &north.files[0], "apply", &scale_in, "--yes"], &[]);
     case.until("north has marked n2", 60, || north.lab.status().is_decommissioning(2));
 
