@@ -1,13 +1,16 @@
 //! One connection to one node.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
+use kwdb_scale_core::ports::{PortError, PortErrorKind, distance};
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_tls::{Secure, Security};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_postgres::config::{LoadBalanceHosts, SslMode};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, NoTls, Row, SimpleQueryMessage};
@@ -15,6 +18,10 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::config::{SqlSourceBuilder, host_and_port};
 use crate::error::Peer;
+
+/// A secure login takes six round trips. The others are for lost packets.
+pub(crate) const ROUND_TRIPS_OF_LOGIN: u32 = 16;
+const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(1);
 
 /// Opens the connections of one source, all with the same settings.
 pub(crate) struct Connector {
@@ -24,6 +31,8 @@ pub(crate) struct Connector {
     connect_timeout: Duration,
     startup_timeout: Duration,
     statement_timeout: Duration,
+    /// The time of the last trivial statement on any node. All nodes are about equally far away.
+    round_trip: Mutex<Duration>,
 }
 
 impl Connector {
@@ -69,7 +78,21 @@ impl Connector {
             connect_timeout: builder.connect_timeout,
             startup_timeout: builder.startup_timeout,
             statement_timeout: builder.statement_timeout,
+            round_trip: Mutex::default(),
         })
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        *self.round_trip.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn note_round_trip(&self, took: Duration) {
+        *self.round_trip.lock().unwrap_or_else(PoisonError::into_inner) = took.min(LONGEST_ROUND_TRIP);
+    }
+
+    /// Returns the time that distance alone can add to a login.
+    pub(crate) fn time_of_login(&self) -> Duration {
+        self.round_trip() * ROUND_TRIPS_OF_LOGIN
     }
 
     pub(crate) fn peer<'a>(&'a self, address: &'a Address) -> Peer<'a> {
@@ -96,6 +119,7 @@ impl Connector {
         let ip_count = u32::try_from(ips.len()).unwrap_or(1).max(1);
         config.connect_timeout(self.connect_timeout / ip_count);
 
+        distance::allow(self.time_of_login());
         let limit = self.connect_timeout.saturating_add(self.startup_timeout);
         // The TCP connect has a shorter timeout of its own. If this one expires, the node did accept the
         // connection.
@@ -122,10 +146,12 @@ impl Connector {
             }
         };
 
+        let began = Instant::now();
         connection
             .set_statement_timeout(self.statement_timeout)
             .await
             .map_err(|e| peer.statement_error(e))?;
+        self.note_round_trip(began.elapsed());
         Ok(connection)
     }
 
@@ -199,8 +225,37 @@ impl Connection {
         let answer = self.client.simple_query(sql).await;
         self.awaits_response = false;
 
+        Self::collect_text(answer?)
+    }
+
+    /// Runs statements in order, and sends each `interval` after the previous one at the latest. KWDB counts a
+    /// statement's timeout from its arrival, so they cannot all be sent at once.
+    pub(crate) async fn query_each(
+        &mut self,
+        statements: &[String],
+        interval: Duration,
+    ) -> Vec<Result<TextRows, tokio_postgres::Error>> {
+        self.awaits_response = true;
+        let mut open = FuturesOrdered::new();
+        let mut answers = Vec::new();
+        for sql in statements {
+            open.push_back(self.client.simple_query(sql));
+            let receiving = async {
+                while let Some(answer) = open.next().await {
+                    answers.push(answer);
+                }
+            };
+            let _ = timeout(interval, receiving).await;
+        }
+        answers.extend(open.collect::<Vec<_>>().await);
+        self.awaits_response = false;
+
+        answers.into_iter().map(|answer| Self::collect_text(answer?)).collect()
+    }
+
+    fn collect_text(messages: Vec<SimpleQueryMessage>) -> Result<TextRows, tokio_postgres::Error> {
         let mut text = TextRows::default();
-        for message in answer? {
+        for message in messages {
             match message {
                 SimpleQueryMessage::RowDescription(columns) => {
                     text.columns = columns.iter().map(|c| c.name().to_owned()).collect();

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use kwdb_scale_core::ports::{FactSource, PortError, PortErrorKind, SettingsControl};
+use kwdb_scale_core::ports::{FactSource, PortError, PortErrorKind, SettingsControl, distance};
 use kwdb_scale_core::rows::{Answer, Query, Rows};
 use kwdb_scale_core::start_command::{self, StartCommand};
 use kwdb_scale_core::statement;
@@ -27,7 +27,7 @@ use crate::touch::touch_ranges;
 ///
 /// If a seed is slow to respond, the source connects to the other seeds in parallel, so several unresponsive
 /// seeds cost no more time than one. The [first query](Query::Cluster) abandons an unresponsive seed after 2
-/// s if another seed responds.
+/// s if another seed responds, or later if that one is far away.
 ///
 /// Dropping a query's future cancels it at once on the client. On the server it ends with the statement
 /// timeout.
@@ -187,6 +187,7 @@ impl SqlSource {
     /// this fails after `FIRST_QUERY_WAIT` if another seed is connected, so that the caller moves on.
     async fn connect(&self, gateway: &Address, is_first_query: bool) -> Result<Connection, PortError> {
         let connector = &self.inner.connector;
+        let began = tokio::time::Instant::now();
         let mut connecting = std::pin::pin!(connector.connect(gateway));
         if let Ok(connected) = timeout(CONNECT_OTHERS_AFTER, &mut connecting).await {
             return connected;
@@ -198,18 +199,17 @@ impl SqlSource {
         let mut connected_seeds = self.connect_to_others(gateway);
         // Completes only if the first query should move on to another seed.
         let give_up_for_another_seed = async {
-            let rest_of_wait = FIRST_QUERY_WAIT - CONNECT_OTHERS_AFTER;
-            let (other_seed, ()) = tokio::join!(connected_seeds.recv(), tokio::time::sleep(rest_of_wait));
-            let may_move_on = is_first_query && other_seed.is_some();
+            let may_move_on = is_first_query && connected_seeds.recv().await.is_some();
             if !may_move_on {
                 std::future::pending::<()>().await;
             }
+            tokio::time::sleep_until(began + FIRST_QUERY_WAIT + connector.time_of_login()).await;
         };
 
         tokio::select! {
             connected = &mut connecting => connected,
             () = give_up_for_another_seed => {
-                let text = format!("no answer within {} s, and another node answers", FIRST_QUERY_WAIT.as_secs());
+                let text = format!("no answer within {} s, and another node answers", began.elapsed().as_secs());
                 Err(connector.peer(gateway).error(PortErrorKind::Deadline, text))
             }
         }
@@ -273,7 +273,14 @@ impl SqlSource {
                 None => self.connect(gateway, is_first_query).await?,
             };
 
+            let began = tokio::time::Instant::now();
             let answer = connection.query_text(sql).await;
+            if is_first_query && answer.is_ok() {
+                connector.note_round_trip(began.elapsed());
+            }
+            // A long answer or a lost packet takes more than one round trip.
+            distance::allow(connector.round_trip() * 3);
+
             if connection.is_usable() {
                 state.connection = Some(connection);
             }

@@ -20,6 +20,7 @@ use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName};
@@ -216,8 +217,10 @@ impl Cluster {
         })
     }
 
-    pub(crate) async fn observe_briefly(&self) -> Option<Observation> {
-        tokio::time::timeout(OPTIONAL_READ_DEADLINE, self.observe()).await.ok()?.ok()
+    /// Observes the cluster, unless it is silent for a few seconds.
+    #[doc(hidden)]
+    pub async fn observe_briefly(&self) -> Option<Observation> {
+        unless_silent(OPTIONAL_READ_DEADLINE, tokio::time::sleep, self.observe()).await?.ok()
     }
 
     /// Reads only the nodes and their stores, which costs little even if the cluster has many ranges.

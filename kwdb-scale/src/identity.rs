@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
+use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{Journals, PortErrorKind};
 use kwdb_scale_core::topology::{Address, ClusterId};
 use kwdb_scale_local::FileJournals;
@@ -182,6 +183,6 @@ impl Cluster {
     async fn id_briefly(&self) -> Result<ClusterId, Error> {
         let late =
             Error::unreadable(PortErrorKind::Deadline, "the cluster cannot be read: no node answers in time");
-        tokio::time::timeout(OPTIONAL_READ_DEADLINE, self.id()).await.unwrap_or(Err(late))
+        unless_silent(OPTIONAL_READ_DEADLINE, tokio::time::sleep, self.id()).await.unwrap_or(Err(late))
     }
 }

@@ -13,13 +13,14 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
 use kwdb_scale_core::observation::{HostMap, Mismatch, Node, Observation};
 use kwdb_scale_core::policy::{Policy, TIME_UNTIL_DEAD};
+use kwdb_scale_core::ports::distance::{unless_silent, unless_silent_on};
 use kwdb_scale_core::ports::{Gateway, HostFacts, ProcessState, StopNode};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::rows::StoreRow;
 use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -237,8 +238,8 @@ impl Cluster {
     /// updates [`NodeStatus::diagnosis`]. Adds a [finding](Status::findings) if another machine answers for
     /// such a host.
     ///
-    /// This waits three seconds for a silent host, and up to ten for a slow one. It asks the hosts because a
-    /// node that is cut off accepts no SQL login.
+    /// This waits three seconds for a silent host, and up to ten for a slow one, plus the time that a distant
+    /// one needs for its round trips. It asks the hosts because a node that is cut off accepts no SQL login.
     pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
         let sick = status.nodes.iter_mut().filter(|node| node.diagnosis.is_some());
         let mismatches = join_all(sick.map(|node| self.diagnose_on_host(node, observation))).await;
@@ -293,7 +294,7 @@ impl Cluster {
             }
             Either::Right((Some(Clue::HostSilent), _)) => (Some(Clue::HostSilent), None),
             Either::Right((clue, inspection)) => {
-                (clue, timeout(HOST_DEADLINE, inspection).await.ok().flatten())
+                (clue, unless_silent(HOST_DEADLINE, sleep, inspection).await.flatten())
             }
         }
     }
@@ -303,7 +304,7 @@ impl Cluster {
         self.0.access.real()?;
 
         let host = node.host.as_ref()?;
-        timeout(INSPECTION_DEADLINE, self.ports().lifecycle.inspect(host)).await.ok()?.ok()
+        unless_silent(INSPECTION_DEADLINE, sleep, self.ports().lifecycle.inspect(host)).await?.ok()
     }
 
     /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.
@@ -315,16 +316,15 @@ impl Cluster {
     async fn ask_host(&self, observation: &Observation, node: NodeId) -> Option<Clue> {
         let node = &probe_target(observation, &HostMap::new(observation, &self.inventory()), node)?;
         let ports = self.ports();
-        let limit = ports.clock.now().checked_add(node.deadline).ok()?;
 
-        let is_silent = match select(ports.lifecycle.process(node), ports.clock.await_deadline(limit)).await {
-            Either::Left((Ok(ProcessState::Running), _)) => return Some(Clue::ProcessRuns),
-            Either::Left((Ok(ProcessState::Stopped), _)) => return Some(Clue::ProcessEnded),
-            Either::Left((Ok(ProcessState::Unknown), _)) => false,
-            Either::Left((Err(error), _)) => error.kind().is_transient(),
-            // The deadline has passed.
-            Either::Right(_) => true,
-        };
+        let is_silent =
+            match unless_silent_on(&*ports.clock, node.deadline, ports.lifecycle.process(node)).await {
+                Some(Ok(ProcessState::Running)) => return Some(Clue::ProcessRuns),
+                Some(Ok(ProcessState::Stopped)) => return Some(Clue::ProcessEnded),
+                Some(Ok(ProcessState::Unknown)) => false,
+                Some(Err(error)) => error.kind().is_transient(),
+                None => true,
+            };
         (is_silent && node.host.is_some()).then_some(Clue::HostSilent)
     }
 

@@ -10,6 +10,8 @@
 mod certificates;
 mod clock;
 mod control;
+#[doc(hidden)]
+pub mod distance;
 mod facts;
 mod hooks;
 mod host;

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::ports::{PortError, PortErrorKind, distance};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::Address;
 use socket2::{SockRef, TcpKeepalive};
@@ -20,7 +20,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::login::{LastRejection, Password};
 use super::pool::Pool;
-use crate::connection::Connection;
+use crate::connection::{Connection, ROUND_TRIPS_OF_LOGIN};
 use crate::error::{error_chain, find_cause};
 
 /// The version of the tables in `schema.sql`.
@@ -180,7 +180,7 @@ impl Database {
     /// Limits a call to [`DEADLINE`]. A time-out closes the idle connections, and makes `query_or_fail_fast`
     /// fail at once for a while.
     async fn with_deadline<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
-        let result = timeout(DEADLINE, call).await;
+        let result = distance::unless_silent(DEADLINE, sleep, call).await.ok_or(());
         *locked(&self.timed_out_at) = result.is_err().then(Instant::now);
         result.map_err(|_| {
             self.pool.clear();
@@ -221,9 +221,11 @@ impl Database {
         }
 
         let port = config.get_ports().first().copied().unwrap_or_default();
+        let began = Instant::now();
         let stream = open_socket(self.address.host(), port).await;
         let stream =
             stream.map_err(|e| self.error(PortErrorKind::Unreachable, format!("cannot connect: {e}")))?;
+        distance::allow(began.elapsed().min(RETRY) * ROUND_TRIPS_OF_LOGIN);
 
         let connection = match self.tls.clone() {
             Some((mut tls, name)) => {

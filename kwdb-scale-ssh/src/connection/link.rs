@@ -38,6 +38,13 @@ impl Link {
         }
     }
 
+    /// Returns when everything has arrived that the server had sent before it got this request.
+    pub(crate) async fn catch_up(&self) {
+        if let Self::Ssh(connection) = self {
+            let _ = connection.handle.send_ping().await;
+        }
+    }
+
     /// Stops new work from using the SSH connection. Running work continues.
     pub(crate) fn retire(&self) {
         if let Self::Ssh(connection) = self {

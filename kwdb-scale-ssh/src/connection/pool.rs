@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::ports::{PortError, PortErrorKind, distance};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -25,6 +25,8 @@ const SLOW_DIAL: Duration = Duration::from_millis(500);
 /// Initial retry delay after a server disconnects before the key exchange, as sshd does under too many logins
 /// (`MaxStartups`). It doubles with each retry.
 const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(100);
+/// The round trips of a login, and of a command with its script, each with room for lost packets.
+const ROUND_TRIPS: u32 = 20;
 /// Total number of attempts. The delays between them add up to 3.1 s.
 const TURNED_AWAY_TRIES: u32 = 6;
 
@@ -48,6 +50,8 @@ struct Slot {
     /// The error of the last rejected attempt while retries continue. Callers that time out meanwhile report
     /// it.
     last_rejection: StdMutex<Option<PortError>>,
+    /// The time that the host took to accept the connection whose login is under way.
+    round_trip: tokio::sync::watch::Sender<Option<Duration>>,
 }
 
 impl Slot {
@@ -116,6 +120,25 @@ impl Pool {
     /// attempt.
     pub(crate) async fn connection(&self, host: &SshHost) -> Result<Arc<Connection>, PortError> {
         let slot = self.slot(host);
+        // Another caller may be logging in to the jump host for us, which only a wait for that host can see.
+        if let Some(jump) = &host.via
+            && slot.state.try_lock().is_err()
+        {
+            Box::pin(self.connection(jump)).await?;
+        }
+
+        let mut round_trips = slot.round_trip.subscribe();
+        let accepted = async { *round_trips.wait_for(Option::is_some).await.ok()? };
+        let mut connecting = pin!(self.reuse_or_connect(host, &slot));
+        tokio::select! {
+            biased;
+            connected = &mut connecting => return connected,
+            Some(round_trip) = accepted => distance::allow(round_trip * ROUND_TRIPS),
+        }
+        connecting.await
+    }
+
+    async fn reuse_or_connect(&self, host: &SshHost, slot: &Slot) -> Result<Arc<Connection>, PortError> {
         let asked_at = Instant::now();
         let mut state = slot.state.lock().await;
         state.is_idle = false;
@@ -131,10 +154,11 @@ impl Pool {
         }
 
         *state = State::default();
+        slot.round_trip.send_replace(None);
         // While we retry an overloaded server, callers that time out report `last_rejection`. Clear that of
         // an earlier attempt.
         *slot.last_rejection() = None;
-        match self.connect_with_timeout(host, &slot).await {
+        match self.connect_with_timeout(host, slot).await {
             Ok(connection) => {
                 *slot.last_rejection() = None;
                 state.current = Some(Arc::clone(&connection));
@@ -180,7 +204,7 @@ impl Pool {
     ) -> Result<Arc<Connection>, PortError> {
         let mut pause = TURNED_AWAY_PAUSE;
         for _ in 1..TURNED_AWAY_TRIES {
-            match self.connect_once(host, via, permit).await {
+            match self.connect_once(host, via, permit, slot).await {
                 Ok(connection) => return Ok(connection),
                 Err(NotConnected::Failed(error)) => return Err(error),
                 Err(NotConnected::TurnedAway(error)) => {
@@ -199,7 +223,7 @@ impl Pool {
         }
 
         // The last attempt is final, whatever its error.
-        self.connect_once(host, via, permit).await.map_err(NotConnected::into_error)
+        self.connect_once(host, via, permit, slot).await.map_err(NotConnected::into_error)
     }
 
     /// Opens a stream to the host and logs in. `permit` counts this against the limit of concurrent
@@ -209,7 +233,9 @@ impl Pool {
         host: &SshHost,
         via: Option<&Arc<Connection>>,
         mut permit: SemaphorePermit<'a>,
+        slot: &Slot,
     ) -> Result<Arc<Connection>, NotConnected> {
+        let began = Instant::now();
         let opening = async {
             match via {
                 Some(jump) => jump.tunnel(host).await,
@@ -228,6 +254,8 @@ impl Pool {
                 stream
             }
         };
+
+        slot.round_trip.send_replace(Some(began.elapsed()));
 
         let connection =
             Connection::open(host, stream, via.cloned(), &self.limits, &self.keys, &self.lockout).await;
@@ -282,8 +310,12 @@ impl Pool {
 
         for _ in 0..2 {
             let connection = self.connection(host).await?;
+            let began = Instant::now();
             match connection.session().await {
-                Ok(session) => return Ok((Link::Ssh(connection), session)),
+                Ok(session) => {
+                    distance::allow(began.elapsed() * ROUND_TRIPS);
+                    return Ok((Link::Ssh(connection), session));
+                }
                 Err(OpenError::Refused(error)) => return Err(error),
                 // The connection is lost. `retire` makes the next pass open a new one.
                 Err(OpenError::Gone) => connection.retire(),

@@ -8,6 +8,7 @@ mod controller;
 mod controller_journals;
 mod deprecated;
 mod diagnosis;
+mod distance;
 mod flags;
 mod forecast;
 mod free_space;

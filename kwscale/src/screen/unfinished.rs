@@ -6,7 +6,7 @@ use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why}
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 use kwdb_scale_core::observation::Observation;
 
-use super::next_steps::{NextSteps, PATIENCE};
+use super::next_steps::NextSteps;
 use super::suggested_commands::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
@@ -71,8 +71,7 @@ impl<'a> Survey<'a> {
     /// Errors are ignored.
     pub(crate) async fn observe_if_unfinished(&mut self, cluster: &Cluster) {
         if !self.history.unfinished().is_empty() {
-            self.observation =
-                tokio::time::timeout(PATIENCE, cluster.observe()).await.ok().and_then(Result::ok);
+            self.observation = cluster.observe_briefly().await;
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use crate::fact::Fact;
 use crate::installation::InstallHost;
 use crate::journal::{Act, ActResult, Ledger};
 use crate::observation::Reply;
+use crate::ports::distance::unless_silent_on;
 use crate::ports::{
     AuthorityFacts, CertificateControl, CertificateFacts, ClearData, Clock, DecommissionStatus, HostFacts,
     PortError, PortErrorKind, Ports, ProcessState, Readiness, StartNode, StartOutcome, StopNode,
@@ -39,6 +39,14 @@ const GONE_HOST_DEADLINE: SignedDuration = SignedDuration::from_secs(5);
 /// Timeout of a quick query once another member has answered all its queries. Without it, a hung member would
 /// delay the poll by the much longer deadline for scans.
 const QUICK_QUERY_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
+
+/// A quick query that takes longer shows a login or a busy server, and not the distance.
+pub(super) const LONGEST_ROUND_TRIP: SignedDuration = SignedDuration::from_secs(1);
+
+/// Returns the time for which a call has kept the server or the link busy.
+pub(super) fn without_round_trip(took: SignedDuration, round_trip: SignedDuration) -> SignedDuration {
+    took.saturating_sub(round_trip).max(SignedDuration::ZERO)
+}
 
 fn asks_leases(query: &Query) -> bool {
     matches!(query, Query::Moves { .. } | Query::LeasesOf(_))
@@ -136,10 +144,16 @@ pub(super) async fn yield_now() {
 /// Performs a poll. Queries the gateways concurrently, and runs the queries of each gateway in order.
 pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     let mut looked = Looked::default();
-    for poll in query_gateways(ports, look).await {
+    let polls = query_gateways(ports, look).await;
+    let quickest = polls.iter().flat_map(|poll| &poll.quick_times).min();
+    let round_trip = quickest.copied().filter(|time| *time <= LONGEST_ROUND_TRIP).unwrap_or_default();
+    let cost =
+        |times: &[SignedDuration]| times.iter().map(|took| without_round_trip(*took, round_trip)).sum();
+
+    for poll in polls {
         looked.replies.extend(poll.replies);
-        looked.scan_took = looked.scan_took.max(poll.scan_took);
-        looked.leases_took = looked.leases_took.max(poll.leases_took);
+        looked.scan_took = looked.scan_took.max(cost(&poll.scan_times));
+        looked.leases_took = looked.leases_took.max(cost(&poll.lease_times));
         looked.quickest = [looked.quickest, poll.liveness_took].into_iter().flatten().min();
     }
 
@@ -151,7 +165,7 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     let began = ports.clock.now();
     looked.statuses = read_statuses(ports, look, &looked.replies).await;
     if looked.statuses.iter().all(|(_, statuses)| statuses.is_ok()) {
-        looked.scan_took += ports.clock.now().duration_since(began);
+        looked.scan_took += cost(&[ports.clock.now().duration_since(began)]);
     }
 
     looked.hosts = inspect_hosts(ports, look).await;
@@ -170,8 +184,9 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
 #[derive(Default)]
 struct GatewayPoll {
     replies: Vec<Reply>,
-    scan_took: SignedDuration,
-    leases_took: SignedDuration,
+    scan_times: Vec<SignedDuration>,
+    lease_times: Vec<SignedDuration>,
+    quick_times: Vec<SignedDuration>,
     liveness_took: Option<SignedDuration>,
 }
 
@@ -196,7 +211,7 @@ async fn query_gateway(
 ) -> GatewayPoll {
     let mut poll = GatewayPoll::default();
     for (_, query) in look.asks.iter().filter(|(asked, _)| asked == gateway) {
-        let longest_scan = look.longest_scan.max(poll.scan_took);
+        let longest_scan = look.longest_scan.max(poll.scan_times.iter().sum());
         let began = ports.clock.now();
         let round_trip = poll.liveness_took.unwrap_or_default();
         let result = fetch(ports, gateway, query, any_answered, longest_scan, round_trip).await;
@@ -204,10 +219,13 @@ async fn query_gateway(
 
         // The time of a failed scan is its timeout, which says nothing about its cost.
         if scans_ranges(query) && result.is_ok() {
-            poll.scan_took += took;
+            poll.scan_times.push(took);
         } else if asks_leases(query) {
-            poll.leases_took += took;
-        } else if matches!(query, Query::Liveness) && result.is_ok() {
+            poll.lease_times.push(took);
+        } else if is_quick(query) && result.is_ok() {
+            poll.quick_times.push(took);
+        }
+        if matches!(query, Query::Liveness) && result.is_ok() {
             poll.liveness_took = Some(took);
         }
 
@@ -324,12 +342,9 @@ async fn within<T>(
     what: &str,
     call: impl Future<Output = Result<T, PortError>>,
 ) -> Result<T, PortError> {
-    match select(pin!(call), clock.await_deadline(later(clock.now(), deadline))).await {
-        Either::Left((result, _)) => result,
-        Either::Right(_) => {
-            Err(PortError::new(PortErrorKind::Deadline, format!("{what} did not finish within {deadline:#}")))
-        }
-    }
+    unless_silent_on(clock, deadline.unsigned_abs(), call).await.unwrap_or_else(|| {
+        Err(PortError::new(PortErrorKind::Deadline, format!("{what} did not finish within {deadline:#}")))
+    })
 }
 
 fn no_issuer_error() -> PortError {

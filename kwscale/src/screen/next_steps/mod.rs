@@ -4,7 +4,6 @@
 mod tests;
 
 use std::path::Path;
-use std::time::Duration;
 
 use kwdb_scale::{Cure, Outlook};
 use kwdb_scale_core::kwbase::quote::quote;
@@ -13,9 +12,6 @@ use kwdb_scale_core::request::NodeRef;
 
 use super::suggested_commands::{command_in, recommission};
 use crate::cli::Global;
-
-/// Deadline for reading the cluster when the command can also work without the result.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The user's options for an unfinished operation.
 #[derive(Debug, Default)]

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 
-use super::until_deadline;
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation, Reply};
+use crate::ports::distance::unless_silent_on;
 use crate::ports::{PortErrorKind, Ports};
 use crate::rows::Query;
 use crate::topology::{Address, NodeId};
@@ -68,10 +68,10 @@ pub(super) async fn watch(ports: &Ports, before: &Observation, counted: &[NodeId
 
 impl Views {
     async fn read(ports: &Ports, before: &Observation) -> Self {
-        let until = later(ports.clock.now(), READ_DEADLINE);
         let live = before.nodes.values().filter(|node| node.is_available == Fact::Known(true));
         let reads = live.filter_map(|node| {
-            let reading = until_deadline(ports, until, read_view(ports, node.sql_address.known()?));
+            let reading = read_view(ports, node.sql_address.known()?);
+            let reading = unless_silent_on(&*ports.clock, READ_DEADLINE.unsigned_abs(), reading);
             Some(async move { (node.id, reading.await.unwrap_or(Err(PortErrorKind::Deadline))) })
         });
 
