@@ -478,6 +478,10 @@ impl Capture {
         self.push(noise.get(at..).unwrap_or_default())
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.kept.len()
+    }
+
     pub(crate) fn is_incomplete(&self) -> bool {
         self.truncated || !self.reached_eof
     }

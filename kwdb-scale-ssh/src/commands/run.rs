@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, CommandEnd, CommandOutput, PortError, PortErrorKind};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::exchange::{ChannelState, Exchange, ExecRequest};
 use super::script::{self, Backstop, Input, Process, WrapperStatus};
@@ -18,6 +18,8 @@ use crate::connection::pool::Pool;
 
 /// Time to wait for EOF on the outputs after the command has exited.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
+/// Less output than this during [`PIPE_GRACE`] comes from a child process, and was not waiting for the link.
+const LEAST_IN_TRANSIT: usize = 16 << 10;
 /// Timeout for the second session that terminates a command. It covers the round trips, SIGTERM, a second's
 /// wait and SIGKILL.
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -159,9 +161,13 @@ impl Supervisor {
         let why = self.read_until_stopped(&mut exchange, &mut caller_gone).await;
         match why {
             StopReason::Closed | StopReason::Refused => {}
-            // Read the output that is still in transit, but with a timeout: a child process may hold the
-            // pipes open forever.
-            StopReason::Exited => drop(timeout(PIPE_GRACE, read_until_closed(&mut exchange)).await),
+            StopReason::Exited => {
+                let until = self.until.max(Instant::now() + PIPE_GRACE);
+                tokio::select! {
+                    _ = timeout_at(until, self.read_output_in_transit(&mut exchange)) => {}
+                    _ = caller_gone => {}
+                }
+            }
             StopReason::Deadline | StopReason::CallerGone => {
                 // The host has not reported the command's process id yet.
                 if why == StopReason::CallerGone && exchange.wrapper_status.is_none() {
@@ -180,6 +186,26 @@ impl Supervisor {
         let result = self.collect_result(&mut exchange);
         exchange.close().await;
         result
+    }
+
+    /// sshd reports an exit while megabytes of output may still be to come. But the end of the output is no
+    /// limit either, because a child process may hold the pipes open for ever.
+    async fn read_output_in_transit(&self, exchange: &mut Exchange) {
+        loop {
+            let before = exchange.out.len() + exchange.err.len();
+            let grace = async {
+                sleep(PIPE_GRACE).await;
+                self.link.catch_up().await;
+            };
+            tokio::select! {
+                biased;
+                () = read_until_closed(exchange) => return,
+                () = grace => {}
+            }
+            if exchange.out.len() + exchange.err.len() < before + LEAST_IN_TRANSIT {
+                return;
+            }
+        }
     }
 
     async fn read_until_stopped(

@@ -82,6 +82,10 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
     /// because the output may hold an environment file with secrets.
     pub(super) async fn run(&self, command: Command) -> Result<String, PortError> {
         let output = self.transport.run(&self.host.name, &command.deadline(self.deadline)).await?;
+        if output.end.success() && output.truncated && !Reply::read(&output.stdout).is_complete() {
+            let text = format!("the reply of host {} has not arrived whole", self.host.name);
+            return Err(PortError::new(PortErrorKind::ConnectionLost, text));
+        }
         if output.end.success() {
             return Ok(output.stdout);
         }

@@ -6,6 +6,7 @@ mod files;
 mod forwarding;
 mod login_shell;
 mod processes;
+mod slow_link;
 mod sudo;
 
 use std::time::Duration;
