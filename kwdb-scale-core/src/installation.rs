@@ -157,6 +157,10 @@ pub struct InstallHost {
     pub deadline: Duration,
 }
 
+/// Tags the error of a copy that has verified new pieces. Such an attempt costs no retry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Advanced;
+
 /// Up to [`CHUNK`] bytes of a program.
 #[derive(Clone, Copy)]
 pub(crate) struct Chunk<'a> {
@@ -187,6 +191,15 @@ impl Installation {
         programs.flat_map(|(path, bytes, mode)| {
             (0..bytes.div_ceil(CHUNK).max(1)).map(move |index| Chunk { path, bytes, mode, index })
         })
+    }
+
+    /// Returns the uncompressed size of the programs and the image.
+    pub(crate) fn bytes_to_copy(&self) -> u64 {
+        let programs = self.paths.iter().map(|new| match new.kind {
+            PathKind::Program { bytes, .. } => bytes,
+            _ => 0,
+        });
+        programs.chain(self.image_bytes()).fold(0, u64::saturating_add)
     }
 
     /// Returns the chunks of one [`InstallAction::Programs`].

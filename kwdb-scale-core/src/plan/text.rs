@@ -269,7 +269,9 @@ impl fmt::Display for StepLine<'_> {
                 write!(f, "start a node on {host} ({address}), and wait until it is a healthy member")
             }
             Step::Install { host, installation } => {
-                write!(f, "install KWDB on {host}, as a copy of {}", installation.model)
+                let size = crate::words::size(installation.bytes_to_copy());
+                write!(f, "install KWDB on {host}, as a copy of {}", installation.model)?;
+                write!(f, "; its {size} pass through this machine, which the estimate leaves out")
             }
             Step::Enable { host } => write!(f, "enable the unit on {host}, so that its node starts at boot"),
             Step::Hook { hook, node: NodeRef::Host(host) } => write!(f, "run the {hook} hook for {host}"),

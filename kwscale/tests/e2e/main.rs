@@ -171,6 +171,11 @@ const QUICK: &[Entry] = &[
 
 /// The cases of the full tier that boot hosts, the longest first.
 const SYSTEMD: &[Entry] = &[
+    sim_only(
+        "systemd_distant_operator_installs_a_node",
+        fleet::distance::node_is_installed_and_diagnosed,
+        "real programs take half an hour over this link",
+    ),
     both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("systemd_cures_move_all_members", fleet::cures::all_members_move_to_bare_machines),

@@ -24,6 +24,7 @@ use crate::comparison::{Comparison, Effort};
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
 use crate::execute::machine::{Extension, Input, Machine, Output};
 use crate::execute::moves::requests::Running;
+use crate::installation::Advanced;
 use crate::journal::{Act, ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
 use crate::topology::{Address, NodeId};
@@ -304,6 +305,9 @@ impl Driver {
     /// recommission may go to several members, and `unanswered` has those that have not replied.
     async fn act(&mut self, order: &Order) {
         let (result, unanswered) = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
+        if result.as_ref().is_err_and(|error| error.tag::<Advanced>().is_some()) {
+            self.report(Input::Advanced);
+        }
         let result =
             result.unwrap_or_else(|error| ActResult::Failed { kind: error.kind(), message: error.chain() });
 

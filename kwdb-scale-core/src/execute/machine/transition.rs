@@ -508,6 +508,10 @@ impl Transition<'_> {
     /// Counts a failed action. After a transient error or a recommission, also tells the caller, and avoids
     /// that gateway for a while.
     fn note_failure(&mut self, kind: PortErrorKind, message: &str) {
+        if self.state.timers.take_advance() {
+            return self.note(format!("the copy goes on; {message}"));
+        }
+
         let state = &mut *self.state;
         let via = state.timers.note_failure(self.at);
 

@@ -1,33 +1,21 @@
 //! Copies programs and images from the model to the new host, through this process.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::time::Instant;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures_util::future::try_join;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::pieces::{Copier, Piece};
 use super::remote::{Account, Remote, lines};
 use crate::hosts::reply::Reply;
 use crate::installation::{CHUNK, Chunk, NewContainer, bytes_in_parts};
-use crate::ports::{Command, HostTransport, PortError, PortErrorKind};
-
-/// The number of bytes that one read and one write command move. Starting a command costs as much as moving
-/// several MiB.
-const PIECE: u64 = 8 << 20;
-/// Number of pieces that are copied concurrently. With pieces of 16 MiB, the process needs over 150 MiB of
-/// memory.
-const IN_FLIGHT: usize = 2;
-/// A transport returns output as text, so a piece is read in Base64. A failure shows in the length.
-const READ_AS_BASE64: &str = r#"dd if="$1" iflag=nofollow,skip_bytes,count_bytes bs=128K skip="$2" count="$3" status=none | base64 -w0"#;
-/// The suffix that `target.sh` gives to a file until it is complete.
-const PARTIAL_SUFFIX: &str = ".kwdb-scale-part";
+use crate::ports::{HostTransport, PortError, PortErrorKind};
 
 pub(super) struct Transfer<'a, H: ?Sized> {
     pub(super) model: &'a Remote<'a, H>,
     pub(super) host: &'a Remote<'a, H>,
     pub(super) account: Account<'a>,
+    pub(super) began: Instant,
 }
 
 impl<H: HostTransport + ?Sized> Transfer<'_, H> {
@@ -47,7 +35,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             let last = file.last()?;
             let start = first.index * CHUNK;
             let end = last.index * CHUNK + last.len();
-            Some((first.path, start..end))
+            Some(Piece { path: first.path, bytes: start..end })
         });
         self.copy_ranges(ranges.collect()).await?;
 
@@ -116,7 +104,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
 
         let start = bytes_in_parts(bytes, part.saturating_sub(1), of);
         let end = bytes_in_parts(bytes, part, of);
-        self.copy_ranges(vec![(&archive, start..end)]).await
+        self.copy_ranges(vec![Piece { path: &archive, bytes: start..end }]).await
     }
 
     /// Loads the copied archive into the new host's Docker, unless that has the image. Then removes the
@@ -158,47 +146,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             .ok_or_else(|| self.model.changed_error(path))
     }
 
-    /// Copies a range of bytes of each file from the model, in concurrent pieces. The action `begin` of
-    /// `target.sh` must have created the partial files on the new host.
-    async fn copy_ranges(&self, ranges: Vec<(&str, Range<u64>)>) -> Result<(), PortError> {
-        // Collected first, because a stream over a lazy iterator would not be `Send` here.
-        let mut pieces = Vec::new();
-        for (path, Range { mut start, end }) in ranges {
-            while start < end {
-                pieces.push(self.copy_piece(path, start, PIECE.min(end - start)));
-                start += PIECE;
-            }
-        }
-        stream::iter(pieces).buffer_unordered(IN_FLIGHT).try_collect().await
-    }
-
-    /// Reads `len` bytes at offset `start` of a file on the model, and writes them at the same offset of its
-    /// partial copy.
-    async fn copy_piece(&self, path: &str, start: u64, len: u64) -> Result<(), PortError> {
-        let read =
-            Command::new(["sh", "-c", READ_AS_BASE64, "sh", path, &start.to_string(), &len.to_string()]);
-        // Base64 is a third longer than its input, and `len` is at most `PIECE`.
-        let output_cap = usize::try_from(2 * PIECE).unwrap_or(usize::MAX);
-        let encoded = self.model.run(Command { output_cap, ..read }).await?;
-        let bytes = STANDARD
-            .decode(encoded)
-            .ok()
-            .filter(|bytes| u64::try_from(bytes.len()) == Ok(len))
-            .ok_or_else(|| self.model.changed_error(path))?;
-
-        let file = format!("of={path}{PARTIAL_SUFFIX}");
-        let seek = format!("seek={start}");
-        let write = [
-            "dd",
-            &file,
-            &seek,
-            "bs=1M",
-            "iflag=fullblock",
-            "oflag=seek_bytes",
-            "conv=nocreat,notrunc",
-            "status=none",
-        ];
-        self.host.run(Command { stdin: Some(bytes), ..Command::new(write) }).await.map(drop)
+    async fn copy_ranges(&self, ranges: Vec<Piece<'_>>) -> Result<(), PortError> {
+        Copier { model: self.model, host: self.host, began: self.began }.copy(&ranges).await
     }
 
     async fn run_on_host(&self, words: &[&str], input: String) -> Result<String, PortError> {

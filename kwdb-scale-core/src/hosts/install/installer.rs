@@ -215,7 +215,12 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
     /// Performs one action, and returns a one-line summary.
     pub(crate) async fn perform(&self, job: &InstallHost) -> Result<String, PortError> {
         let installation = &job.installation;
-        let transfer = Transfer { model: &self.model, host: &self.host, account: account(installation) };
+        let transfer = Transfer {
+            model: &self.model,
+            host: &self.host,
+            account: account(installation),
+            began: std::time::Instant::now(),
+        };
         let container = || {
             let text = format!("the plan copies no image to host {}", job.host);
             installation.container.as_deref().ok_or_else(|| PortError::new(PortErrorKind::Config, text))

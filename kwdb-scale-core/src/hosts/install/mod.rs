@@ -14,6 +14,7 @@ mod installer;
 mod model;
 mod obstacles;
 mod own_flags;
+mod pieces;
 mod recipe;
 mod remote;
 mod service;

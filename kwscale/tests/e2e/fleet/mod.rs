@@ -4,6 +4,7 @@ pub(crate) mod cases;
 pub(crate) mod containers;
 pub(crate) mod copies;
 pub(crate) mod cures;
+pub(crate) mod distance;
 pub(crate) mod first_day;
 pub(crate) mod network;
 pub(crate) mod restart;
