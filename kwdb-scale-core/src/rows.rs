@@ -127,6 +127,11 @@ pub enum Query {
     /// The columns and tags of every time-series table in this database, from `information_schema.columns`
     /// and `kwdb_internal.kwdb_attributes`. Those of a table are in their order, so its timestamp is first.
     Columns(String),
+    /// Like [`RowCounts`](Self::RowCounts), for replicas of several ranges. The rows are in the same order.
+    ///
+    /// **A source must count one replica after another, and stop at the first error.** Otherwise a second node
+    /// with torn files would crash too.
+    RowCountsOf(Vec<(RangeId, NodeId)>),
 }
 
 impl Query {
@@ -147,6 +152,7 @@ impl Query {
                 | Self::RowCounts { .. }
                 | Self::Retentions
                 | Self::Columns(_)
+                | Self::RowCountsOf(_)
         )
     }
 }
@@ -192,7 +198,7 @@ pub enum Rows {
     Blocks(Vec<BlocksRow>),
     /// Answer to [`Query::Connections`].
     Connections(Vec<ConnectionsRow>),
-    /// Answer to [`Query::RowCounts`].
+    /// Answer to [`Query::RowCounts`] and [`Query::RowCountsOf`].
     RowCounts(Vec<RowCountRow>),
     /// Answer to [`Query::Retentions`].
     Retentions(Vec<u64>),

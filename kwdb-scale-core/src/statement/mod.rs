@@ -123,7 +123,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Columns(_) => "columns",
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
-        Query::RowCounts { .. } => "rows of replicas",
+        Query::RowCounts { .. } | Query::RowCountsOf(_) => "rows of replicas",
     }
 }
 
@@ -199,7 +199,9 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Connections => &["server_time", "present", "node_id", "open_connections", "max_connections"],
         Query::Statements => &["server_time", "present", "node_id", "runs_export", "runs_vacuum"],
         Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
-        Query::RowCounts { .. } => &["server_time", "present", "node_id", "row_count"],
+        Query::RowCounts { .. } | Query::RowCountsOf(_) => {
+            &["server_time", "present", "node_id", "row_count"]
+        }
         Query::Retentions => &["server_time", "present", "table_id"],
         Query::Columns(_) => {
             &["server_time", "present", "table_id", "name", "sql_type", "is_primary_tag", "partition_days"]
@@ -285,6 +287,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
         Query::Blocks(database) => (select_blocks(database), "r.node_id"),
         Query::RowCounts { range, nodes } => (select_row_counts(*range, nodes), "r.node_id"),
+        Query::RowCountsOf(replicas) => (select_row_counts_of(replicas), "r.place"),
         Query::Zones => (SELECT_ZONES.to_owned(), "r.zone_id, r.subzone_id"),
         Query::Jobs => (SELECT_JOBS.to_owned(), "r.job_id"),
         Query::Settings(names) => (select_settings("kwdb_internal.cluster_settings", names), "r.variable"),
@@ -494,6 +497,15 @@ fn select_row_counts(RangeId(range): RangeId, nodes: &[NodeId]) -> String {
     )
 }
 
+fn select_row_counts_of(replicas: &[(RangeId, NodeId)]) -> String {
+    let ranges = format_id_array(replicas.iter().map(|(range, _)| range.0));
+    let nodes = format_id_array(replicas.iter().map(|(_, node)| node.0));
+    format!(
+        "SELECT true AS present, place, node_id, get_range_count(range_id, node_id) AS row_count \
+         FROM ROWS FROM (unnest({ranges}), unnest({nodes})) WITH ORDINALITY AS t (range_id, node_id, place)"
+    )
+}
+
 fn select_settings(table: &str, names: &[String]) -> String {
     let list = names.iter().map(|name| literal(&name.to_lowercase())).collect::<Vec<_>>().join(", ");
     format!(
@@ -570,6 +582,12 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         candidates.push(Query::RowCounts { range: RangeId(range), nodes });
     }
 
+    if let Some((ranges, nodes)) = text.split_once("), unnest(")
+        && let Some((ranges, nodes)) = parse_id_array(ranges, RangeId).zip(parse_id_array(nodes, NodeId))
+    {
+        candidates.push(Query::RowCountsOf(ranges.into_iter().zip(nodes).collect()));
+    }
+
     if let Some((_, rest)) = text.split_once("WHERE db_name = ") {
         candidates.extend(split_first_literal(rest).map(|(database, _)| Query::Columns(database)));
     }
@@ -630,7 +648,9 @@ pub fn parse<C: AsRef<str>>(
         Query::Moves { .. } => Rows::Moves(table.parse_rows(row::parse_move)?),
         Query::Sizes => Rows::Sizes(table.parse_rows(row::parse_size)?),
         Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),
-        Query::RowCounts { .. } => Rows::RowCounts(table.parse_rows(row::parse_row_count)?),
+        Query::RowCounts { .. } | Query::RowCountsOf(_) => {
+            Rows::RowCounts(table.parse_rows(row::parse_row_count)?)
+        }
         Query::Retentions => Rows::Retentions(table.parse_rows(|cells| cells.required_number("table_id"))?),
         Query::Columns(_) => Rows::Columns(table.parse_rows(row::parse_column)?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
@@ -706,7 +726,9 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
-        (Query::RowCounts { .. }, Rows::RowCounts(rows)) => rows.iter().map(row::row_count_cells).collect(),
+        (Query::RowCounts { .. } | Query::RowCountsOf(_), Rows::RowCounts(rows)) => {
+            rows.iter().map(row::row_count_cells).collect()
+        }
         (Query::Columns(_), Rows::Columns(rows)) => rows.iter().map(row::column_cells).collect(),
         (Query::Retentions, Rows::Retentions(ids)) => {
             ids.iter().map(|id| vec![Some(id.to_string())]).collect()

@@ -239,6 +239,7 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::Statements,
         Query::Connections,
         Query::Retentions,
+        Query::RowCountsOf(vec![(RangeId(7), NodeId(1)), (RangeId(8), NodeId(3))]),
         Query::Columns("it's \"d\"".into()),
         Query::StoredSettings(vec!["kv.snapshot_recovery.max_rate".into()]),
         Query::Moves { stores: vec![StoreId(4)], ranges: vec![RangeId(7), RangeId(9)], limit: 20 },

@@ -30,7 +30,13 @@ impl Drop for SilentCall<'_> {
 impl World {
     /// Waits for an answer from `address` that never comes, and returns the error.
     pub(super) async fn time_out(&self, address: &Address, deadline: Duration) -> PortError {
-        let until = self.now() + deadline;
+        self.wait_for_answer(self.now() + deadline).await;
+        PortError::new(PortErrorKind::Deadline, format!("{address} did not answer in time"))
+    }
+
+    /// Lets a call take until this time, while other calls and deadlines go on.
+    #[doc(hidden)]
+    pub async fn wait_for_answer(&self, until: jiff::Timestamp) {
         // The clock advances in small steps while this count is above zero. Dropping `_call` lowers it.
         self.silent_calls().fetch_add(1, Ordering::Relaxed);
         let _call = SilentCall(self);
@@ -38,7 +44,6 @@ impl World {
         while self.now() < until {
             self.let_time_pass(STEP).await;
         }
-        PortError::new(PortErrorKind::Deadline, format!("{address} did not answer in time"))
     }
 
     /// Fails after `deadline` if the operator's packets to a node are dropped.

@@ -44,6 +44,8 @@ impl Cluster {
     pub(crate) fn apply_side_effects_of(&mut self, query: &Query) {
         if let Query::RowCounts { nodes, .. } = query {
             self.crash_first_damaged_node(nodes);
+        } else if let Query::RowCountsOf(replicas) = query {
+            self.crash_first_damaged_node(&Vec::from_iter(replicas.iter().map(|(_, node)| *node)));
         }
 
         // Every query but `Touch` hangs at the first such range, and so never reaches the others.

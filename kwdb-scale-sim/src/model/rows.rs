@@ -64,6 +64,10 @@ impl Cluster {
             Query::StartFlags => self.start_flag_rows(),
             Query::Blocks(database) => Rows::Blocks(self.blocks_rows(database)?),
             Query::RowCounts { range, nodes } => Rows::RowCounts(self.row_counts(*range, nodes)?),
+            Query::RowCountsOf(replicas) => {
+                let counts = replicas.iter().map(|(range, node)| self.row_counts(*range, &[*node]));
+                Rows::RowCounts(counts.collect::<Result<Vec<_>, _>>()?.concat())
+            }
             Query::Streams => Rows::Streams(self.stream_rows()?),
             // The simulator cannot answer a query that a newer core has added.
             _ => return Err(QueryError::Hang),

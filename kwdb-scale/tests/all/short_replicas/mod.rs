@@ -4,6 +4,7 @@
 //! ranges.
 
 mod crashes;
+mod distance;
 mod repairs;
 mod resumes;
 mod rewrite;

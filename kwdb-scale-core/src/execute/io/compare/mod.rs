@@ -4,6 +4,7 @@
 //! So after an error, counting continues only once the members see that each counted node is up.
 
 mod aftermath;
+mod batch;
 mod settle;
 mod suspicion;
 
@@ -16,21 +17,28 @@ use futures_util::future::{BoxFuture, Either, select};
 use jiff::{SignedDuration, Timestamp};
 
 use self::aftermath::Aftermath;
+use self::batch::Batches;
 use self::suspicion::Suspicion;
 use super::observe::fetch_reply;
+use super::perform::{LONGEST_ROUND_TRIP, without_round_trip};
 use crate::comparison::{
     Comparison, Counts, Crash, Effort, find_short, live_voters, needed_for_quorum, sample_first,
     series_ranges,
 };
 use crate::observation::Observation;
+use crate::ports::distance::unless_silent_on;
 use crate::ports::{DecommissionControl, PortErrorKind, Ports};
-use crate::rows::{Query, RangeRow, Rows};
+use crate::rows::{Query, RangeRow, RowCountRow, Rows};
 use crate::topology::{Address, NodeId, RangeId, format_node_ids};
 use crate::util::time::later;
 
 /// The deadline of one read, even in a comparison of all ranges.
 const READ_DEADLINE: SignedDuration = SignedDuration::from_secs(60);
 const RETENTIONS_DEADLINE: SignedDuration = SignedDuration::from_secs(2);
+
+/// The most round trips that are added to the time for counting, and again to that for settling.
+const MOST_ROUND_TRIPS: i32 = 40;
+const REPLICA_QUERIES: [Query; 4] = [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges];
 
 /// The arguments of a comparison.
 #[doc(hidden)]
@@ -71,6 +79,9 @@ struct Counter<'a> {
     effort: Effort,
     /// The end of the time for the first pass, and afterwards of that for settling.
     until: Option<Timestamp>,
+    round_trip: SignedDuration,
+    round_trips_left: i32,
+    batches: Batches,
     standings: BTreeMap<RangeId, Standing>,
     /// The nodes that must not be asked, according to `obs`.
     needed_for_quorum: BTreeSet<NodeId>,
@@ -85,16 +96,19 @@ struct Counter<'a> {
 impl<'a> Compare<'a> {
     /// Compares the time-series ranges of an observation, through its gateway.
     pub fn run(self, obs: &'a Observation) -> BoxFuture<'a, Comparison> {
-        let began = self.ports.clock.now();
-        Box::pin(self.run_since(obs, began))
+        Box::pin(self.run_after(obs, SignedDuration::ZERO))
     }
 
-    async fn run_since(self, obs: &Observation, began: Timestamp) -> Comparison {
+    async fn run_after(self, obs: &Observation, listing_took: SignedDuration) -> Comparison {
         if let Some(why) = obs.ranges.why_unknown() {
             return Comparison::not_begun(format!("the ranges are unknown: {why}"), self.earlier);
         }
 
-        let mut counter = Counter::new(self.ports, obs, self.effort, began);
+        let mut counter = Counter::new(self.ports, obs, self.effort);
+        counter.measure_round_trip().await;
+        let spent = without_round_trip(listing_took, counter.round_trip * REPLICA_QUERIES.len() as i32);
+        counter.until = self.effort.time_to_count().map(|time| later(counter.now(), time - spent));
+
         if let Some(earlier) = self.earlier {
             counter.keep_differences_of(earlier);
         }
@@ -119,25 +133,31 @@ pub(super) async fn compare_through_gateway(
     earlier: Option<&Comparison>,
 ) -> Comparison {
     let began = ports.clock.now();
-    let until = later(began, effort.time_to_count().unwrap_or(READ_DEADLINE));
-    let Some(obs) = until_deadline(ports, until, observe_replicas(ports, gateway)).await else {
+    let patience = effort.time_to_count().unwrap_or(READ_DEADLINE).unsigned_abs();
+    let Some(obs) = unless_silent_on(&*ports.clock, patience, observe_replicas(ports, gateway)).await else {
         return Comparison::not_begun(
             "the ranges could not be listed in time, so run status --rows",
             earlier,
         );
     };
 
+    let listing_took = ports.clock.now().duration_since(began);
     let control = async { ports.control.clone() }.boxed();
-    Compare { ports, control, effort, earlier, on_progress: &mut |_, _| {} }.run_since(&obs, began).await
+    Compare { ports, control, effort, earlier, on_progress: &mut |_, _| {} }
+        .run_after(&obs, listing_took)
+        .await
 }
 
 impl<'a> Counter<'a> {
-    fn new(ports: &'a Ports, obs: &Observation, effort: Effort, began: Timestamp) -> Self {
+    fn new(ports: &'a Ports, obs: &Observation, effort: Effort) -> Self {
         Self {
             ports,
             obs: obs.clone(),
             effort,
-            until: effort.time_to_count().map(|time| later(began, time)),
+            until: effort.time_to_count().map(|time| later(ports.clock.now(), time)),
+            round_trip: SignedDuration::ZERO,
+            round_trips_left: MOST_ROUND_TRIPS,
+            batches: Batches::default(),
             // A range counts as skipped for lack of time until it is compared.
             standings: series_ranges(obs)
                 .map(|range| (range.range_id, Standing::Skipped(Skip::NoTime)))
@@ -172,6 +192,26 @@ impl<'a> Counter<'a> {
         self.ports.clock.now()
     }
 
+    async fn measure_round_trip(&mut self) {
+        if self.standings.is_empty() {
+            return;
+        }
+
+        let began = self.now();
+        if let Some(Ok(_)) =
+            self.read_in_time(self.ports.facts.fetch(&self.obs.gateway, &Query::Liveness)).await
+        {
+            self.round_trip = self.now().duration_since(began).min(LONGEST_ROUND_TRIP);
+        }
+    }
+
+    /// The time limit is for the server's work.
+    fn allow_round_trips(&mut self, count: i32) {
+        let count = count.min(self.round_trips_left);
+        self.round_trips_left -= count;
+        self.until = self.until.map(|until| later(until, self.round_trip * count));
+    }
+
     fn is_out_of_time(&self) -> bool {
         self.until.is_some_and(|until| self.now() >= until)
     }
@@ -181,7 +221,12 @@ impl<'a> Counter<'a> {
     async fn count_all(&mut self, on_progress: &mut (dyn FnMut(usize, usize) + Send)) {
         let mut order = sample_first(&self.obs);
         order.retain(|range| !matches!(self.standings.get(range), Some(Standing::Differs(_))));
+        let mut uncounted = order.as_slice();
         for (index, range) in order.iter().enumerate() {
+            if index + uncounted.len() == order.len() {
+                self.begin_batch(&mut uncounted).await;
+                self.count_ahead(&self.batches.differing()).await;
+            }
             let mut result = self.judge(*range).await;
 
             // A replica may have moved since the ranges were listed.
@@ -248,6 +293,21 @@ impl<'a> Counter<'a> {
     }
 
     async fn count(&mut self, range: RangeId, nodes: &[NodeId]) -> Result<Counts, Skip> {
+        if let Some(counts) = self.batches.take(range, nodes) {
+            return Ok(counts);
+        }
+
+        let rows = self.fetch_counts(&Query::RowCounts { range, nodes: nodes.to_vec() }, nodes, 1).await?;
+        let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
+        nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
+    }
+
+    async fn fetch_counts(
+        &mut self,
+        query: &Query,
+        nodes: &[NodeId],
+        ranges: usize,
+    ) -> Result<Vec<RowCountRow>, Skip> {
         if self.is_halted {
             return Err(Skip::Failed);
         }
@@ -255,8 +315,9 @@ impl<'a> Counter<'a> {
             return Err(Skip::NoTime);
         }
 
-        let query = Query::RowCounts { range, nodes: nodes.to_vec() };
-        let fetch = async { self.ports.facts.fetch(&self.obs.gateway, &query).await };
+        self.allow_round_trips(1);
+        let began = self.now();
+        let fetch = async { self.ports.facts.fetch(&self.obs.gateway, query).await };
         let answer = match self.read_in_time(fetch).await {
             Some(Ok(answer)) => answer,
             Some(Err(error)) if error.kind() == PortErrorKind::Unsupported => return Err(Skip::Unsupported),
@@ -277,8 +338,8 @@ impl<'a> Counter<'a> {
         };
 
         let Rows::RowCounts(rows) = answer.rows else { return Err(Skip::Unsupported) };
-        let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
-        nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
+        self.batches.note_work(without_round_trip(self.now().duration_since(began), self.round_trip), ranges);
+        Ok(rows)
     }
 
     async fn halt_unless_up(&mut self, counted: &[NodeId]) {
@@ -298,6 +359,7 @@ impl<'a> Counter<'a> {
 
     /// Reads the nodes and the ranges again. Keeps the earlier view if no new one can be read.
     async fn observe_again(&mut self) {
+        self.allow_round_trips(REPLICA_QUERIES.len() as i32);
         if let Some(obs) = self.read_in_time(observe_replicas(self.ports, &self.obs.gateway)).await
             && obs.ranges.known().is_some()
             && obs.membership.known().is_some()
@@ -313,7 +375,7 @@ impl<'a> Counter<'a> {
             return BTreeSet::new();
         }
 
-        let until = later(self.now(), RETENTIONS_DEADLINE);
+        let until = later(self.now(), RETENTIONS_DEADLINE + self.round_trip);
         let fetch = self.ports.facts.fetch(&self.obs.gateway, &Query::Retentions);
         let answer = until_deadline(self.ports, until, fetch).await.and_then(Result::ok);
         let Some(Rows::Retentions(tables)) = answer.map(|answer| answer.rows) else { return BTreeSet::new() };
@@ -383,7 +445,7 @@ impl Standing {
 
 async fn observe_replicas(ports: &Ports, gateway: &Address) -> Observation {
     let mut replies = Vec::new();
-    for query in [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges] {
+    for query in REPLICA_QUERIES {
         replies.push(fetch_reply(&*ports.facts, gateway, query).await);
     }
     Observation::build(gateway, &replies, BTreeMap::new())

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, Shared, join_all};
 use jiff::{SignedDuration, Timestamp};
 
 use super::suspicion::Suspicion;
-use super::{Counter, Skip, Standing, until_deadline};
+use super::{Counter, MOST_ROUND_TRIPS, Skip, Standing, until_deadline};
 use crate::comparison::{Counts, find_short, take_turns};
 use crate::fact::Fact;
 use crate::ports::{DecommissionControl, RaftProgress};
@@ -22,6 +22,8 @@ use crate::util::time::later;
 const LONGEST_PASS: SignedDuration = SignedDuration::from_secs(2);
 /// The time that the leaders get for their reports.
 const LEADERS_DEADLINE: SignedDuration = SignedDuration::from_secs(1);
+/// They include the connection and its handshakes.
+const ROUND_TRIPS_TO_LEADER: i32 = 6;
 /// The two counts of a round lie at least this much further apart than clocks may differ.
 const MARGIN: SignedDuration = SignedDuration::from_secs(1);
 
@@ -33,14 +35,14 @@ impl Counter<'_> {
             return;
         }
 
-        let until = later(self.now(), self.effort.time_to_settle());
-        self.until = Some(until);
+        self.until = Some(later(self.now(), self.effort.time_to_settle()));
+        self.round_trips_left = MOST_ROUND_TRIPS;
         // A node counts as of its own clock, so one that is behind always lacks the newest rows.
         let least_gap = self.read_max_offset().await.saturating_add(MARGIN);
         let control = control.shared();
 
         while let Some(begin) = self.next_round()
-            && later(begin, least_gap) < until
+            && Some(later(begin, least_gap)) < self.until
         {
             self.ports.clock.sleep_until(begin).await;
             self.run_round(least_gap, control.clone()).await;
@@ -83,28 +85,35 @@ impl Counter<'_> {
         self.observe_again().await;
 
         let pass_began = self.now();
-        let mut first_counts = Vec::new();
-        for id in due {
-            if self.now() >= later(pass_began, LONGEST_PASS) {
-                break;
+        let mut batches = Vec::new();
+        let mut uncounted = due.as_slice();
+        while self.now() < later(pass_began, LONGEST_PASS)
+            && let Some(batch) = self.begin_batch(&mut uncounted).await
+        {
+            let mut first_counts = Vec::new();
+            for id in batch {
+                if let Some((report, Standing::Differs(suspicion))) =
+                    reports.get(id).zip(self.standings.get_mut(id))
+                {
+                    suspicion.note_report(report, &self.obs);
+                }
+                first_counts.extend(self.count_suspects(*id).await);
             }
-            if let Some((report, Standing::Differs(suspicion))) =
-                reports.get(&id).zip(self.standings.get_mut(&id))
-            {
-                suspicion.note_report(report, &self.obs);
-            }
-            if let Some((range, counts)) = self.count_suspects(id).await {
-                first_counts.push((range, counts, self.now()));
+            if !first_counts.is_empty() {
+                batches.push((first_counts, self.now()));
             }
         }
 
         let gap = to_half_second(least_gap.max(self.now().duration_since(pass_began).min(LONGEST_PASS)));
-        for (range, first, counted_at) in first_counts {
+        for (first_counts, counted_at) in batches {
             if self.is_halted {
                 return;
             }
             self.ports.clock.sleep_until(later(counted_at, gap)).await;
-            self.finish_round(&range, &first, began).await;
+            self.count_afresh(&Vec::from_iter(first_counts.iter().map(|(range, _)| range.range_id))).await;
+            for (range, first) in first_counts {
+                self.finish_round(&range, &first, began).await;
+            }
         }
     }
 
@@ -166,13 +175,14 @@ impl Counter<'_> {
 
         let live = self.obs.nodes.values().filter(|node| node.is_available == Fact::Known(true));
         let addresses = Vec::from_iter(live.filter_map(|node| node.address.known()));
+        let patience = LEADERS_DEADLINE + self.round_trip * ROUND_TRIPS_TO_LEADER;
         let asking = async {
             let control = control.await;
-            let deadline = LEADERS_DEADLINE.unsigned_abs();
+            let deadline = patience.unsigned_abs();
             join_all(addresses.iter().map(|node| control.raft_progress(node, &ranges, deadline))).await
         };
 
-        let until = later(self.now(), LEADERS_DEADLINE.saturating_mul(2));
+        let until = later(self.now(), patience.saturating_mul(2));
         let answers = until_deadline(self.ports, until, asking).await.unwrap_or_default();
         let mut reports = Vec::from_iter(answers.into_iter().filter_map(|answer| answer.ok()?).flatten());
 
