@@ -74,9 +74,12 @@ async fn touch_in_turn(
 ) -> Result<Vec<LeaseRow>, PortError> {
     connection.set_statement_timeout(STATEMENT_TIMEOUT).await.map_err(|e| peer.statement_error(e))?;
 
+    let statements = Vec::from_iter(keys.iter().map(|(_, key)| lease_holder_sql(key)));
+    let answers = connection.query_each(&statements, STATEMENT_TIMEOUT).await;
+
     let mut rows = Vec::new();
-    for &(range_id, key) in keys {
-        let lease_store = match connection.query_text(&lease_holder_sql(key)).await {
+    for (&(range_id, _), answer) in keys.iter().zip(answers) {
+        let lease_store = match answer {
             Ok(answer) => parse_store(&answer),
             // The statement has timed out, or the gateway has found no lease holder.
             Err(error) if error.as_db_error().is_some() => None,

@@ -45,17 +45,21 @@ impl Cluster {
             return;
         }
 
+        // The caller holds the lock, so no other operation is running.
+        let history = self.read_recent_history().await.unwrap_or_default().only(&ledger.plan.cluster_id);
+        let mut others: Vec<Past> = history.unfinished().into_iter().cloned().collect();
+        others.retain(|past| past.id() != id);
+        if others.is_empty() {
+            return;
+        }
+
         // If the cluster cannot be read now, the preflight still refuses whatever blocks the repair.
         let Ok(observation) = &self.observe().await else { return };
         let is_removed = |id| observation.nodes.get(id).is_some_and(|node| node.class == NodeClass::Removed);
         if ledger.plan.gone().iter().all(is_removed) {
             return;
         }
-
-        // The caller holds the lock, so no other operation is running.
-        let history = self.read_recent_history().await.unwrap_or_default().only(&ledger.plan.cluster_id);
-        let mut others: Vec<Past> = history.unfinished().into_iter().cloned().collect();
-        others.retain(|past| past.id() != id && past.ledger().hinders_repair(observation));
+        others.retain(|past| past.ledger().hinders_repair(observation));
 
         let ledgers = others.iter().map(|past| past.ledger().clone()).collect();
         let cluster = self.clone();

@@ -434,8 +434,7 @@ fn other_views_wanted(request: Option<&Request>) -> usize {
     }
 }
 
-/// Reads the membership through one gateway after another, until `wanted` of them have answered. Tries at
-/// most two more than that.
+/// Reads the membership through `wanted` gateways at once. Tries at most two more in place of those that fail.
 async fn read_views(
     facts: &dyn FactSource,
     rules: &SeedRules,
@@ -443,17 +442,21 @@ async fn read_views(
     wanted: usize,
 ) -> Vec<Reply> {
     let mut replies = Vec::new();
-    for gateway in gateways.into_iter().take(wanted.saturating_add(2)) {
-        for query in view_survey() {
-            let reply = fetch_reply(facts, &gateway, query).await;
-            let is_usable = is_usable(rules, &reply);
-            replies.push(reply);
-            if !is_usable {
-                break;
-            }
-        }
+    let mut gateways = gateways.into_iter().take(wanted.saturating_add(2)).peekable();
+    while count_views(&replies) < wanted && gateways.peek().is_some() {
+        let next = Vec::from_iter(gateways.by_ref().take(wanted - count_views(&replies)));
+        replies.extend(join_all(next.iter().map(|gateway| read_view(facts, rules, gateway))).await.concat());
+    }
+    replies
+}
 
-        if count_views(&replies) >= wanted {
+async fn read_view(facts: &dyn FactSource, rules: &SeedRules, gateway: &Address) -> Vec<Reply> {
+    let mut replies = Vec::new();
+    for query in view_survey() {
+        let reply = fetch_reply(facts, gateway, query).await;
+        let is_usable = is_usable(rules, &reply);
+        replies.push(reply);
+        if !is_usable {
             break;
         }
     }

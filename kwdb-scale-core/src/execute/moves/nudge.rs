@@ -304,7 +304,8 @@ impl Nudges {
         let recent_small = requests.open().filter(|(range, since)| {
             !self.large.contains_key(range) && sender.at.duration_since(*since) < COUNTS_AS_LOAD_FOR
         });
-        let room_for_recent = self.at_once.max(1).saturating_sub(recent_small.count());
+        let room_for_recent =
+            (self.at_once.max(1) * distance_factor(self.quickest)).saturating_sub(recent_small.count());
         let room_in_all = MOST_OPEN.saturating_sub(requests.open().count());
         let room = room_for_recent.min(room_in_all).min(self.small.len());
 
@@ -409,6 +410,13 @@ impl Nudges {
     fn is_paused(&self, at: Timestamp) -> bool {
         self.paused_until.is_some_and(|until| at < until)
     }
+}
+
+/// Requests are sent only after a poll, which takes several round trips. So a distant operator sends more of
+/// them each time, for the same number in a second.
+fn distance_factor(round_trip: Option<SignedDuration>) -> usize {
+    let tenths_of_second = round_trip.unwrap_or_default().as_millis() / 100;
+    1 + usize::try_from(tenths_of_second).unwrap_or(0)
 }
 
 fn has_asked_for_list(looked: &Looked) -> bool {
