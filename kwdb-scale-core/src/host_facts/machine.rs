@@ -449,6 +449,11 @@ impl ClockOffset {
         distance.saturating_sub(doubt).max(SignedDuration::ZERO)
     }
 
+    pub(crate) fn at_most_from(self, other: Self) -> SignedDuration {
+        let distance = self.offset.saturating_sub(other.offset).abs();
+        distance.saturating_add(self.uncertainty).saturating_add(other.uncertainty)
+    }
+
     /// The operator's own clock.
     pub const OPERATOR: Self = Self { offset: SignedDuration::ZERO, uncertainty: SignedDuration::ZERO };
 }

@@ -177,6 +177,7 @@ impl<'a> Oracle<'a> {
 
         match check {
             "admin-role" => !self.spec.admin,
+            "members-routed" => false,
             "two-gateways" => {
                 let asked: BTreeSet<u32> = self.cluster.other_gateways.iter().copied().chain([1]).collect();
                 asked.into_iter().filter(|n| self.stays(*n)).count() < 2

@@ -167,9 +167,27 @@ pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new(message)
             .evidence(lines)
-            .cure("make a second remaining member reachable by SQL, or add it to the seeds")
+            .cure("make a second remaining member reachable by SQL, at the address that it advertises")
             .after_secs(10),
     ]
+}
+
+/// A plan can be read through a tunnel or a forwarded port, but an operation uses the members' own addresses.
+pub(super) fn check_route(cx: &Context<'_>) -> Vec<Problem> {
+    let obs = cx.obs;
+    let advertised = Vec::from_iter(obs.nodes.values().filter_map(|node| node.sql_address.known()));
+    let direct = Vec::from_iter(obs.other_views.iter().filter(|view| advertised.contains(&&view.gateway)));
+    let errors = Vec::from_iter(direct.iter().filter_map(|view| view.node.why_unknown()));
+    if advertised.contains(&&obs.gateway) || direct.is_empty() || errors.len() < direct.len() {
+        return Vec::new();
+    }
+
+    let addresses = super::subjects::comma_separated(direct.iter().map(|view| &view.gateway));
+    let message =
+        format!("the seed {} answers, but no member does at its own address: {addresses}", obs.gateway);
+    let cure = "give this machine a route to the advertised addresses, such as a VPN, or run at the site; a tunnel \
+                or a forwarded port is not enough";
+    vec![Problem::new(message).evidence(errors.into_iter().map(str::to_owned)).cure(cure).after_secs(10)]
 }
 
 pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {

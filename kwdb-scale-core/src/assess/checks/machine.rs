@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use jiff::SignedDuration;
+
 use super::Problem;
 use super::clones::ClonedHost;
 use super::subjects::{Joining, comma_separated, joining_machines, lacks_unit};
@@ -490,6 +492,31 @@ fn clock_problem(cx: &Context<'_>, skewed: Skewed<'_>) -> Problem {
              of the others by 80 % of the maximum offset (500 ms)",
         )
         .retry(Retry::WhenFactChanges(format!("the clock of host {}", skewed.host)))
+}
+
+/// Over a slow link, the error of the measurement can hide a skew that ends the node.
+pub(super) fn find_unjudged_clocks(cx: &Context<'_>) -> Vec<Problem> {
+    const LARGEST_HIDDEN_SKEW: SignedDuration = SignedDuration::from_secs(1);
+
+    let skewed = skewed_hosts(cx);
+    let members = member_machines(cx);
+    let mut found = Vec::new();
+    for new in joining_machines(cx).into_iter().filter(|new| skewed.iter().all(|far| far.host != new.host)) {
+        let Fact::Known(own) = &new.machine.clock else { continue };
+        let others = members.iter().filter_map(|(_, machine)| machine.clock.known());
+        let Some(most) = others.map(|other| own.at_most_from(*other)).min() else { continue };
+
+        if most > LARGEST_HIDDEN_SKEW.max(cx.policy.max_clock_skew) {
+            let message = format!(
+                "the clock of host {} could not be judged over this link: it may differ from the members' by up to {}",
+                new.host,
+                milliseconds(most)
+            );
+            let cure = "check there that it is synchronized, with timedatectl or chronyc tracking";
+            found.push(Problem::new(message).cure(cure));
+        }
+    }
+    found
 }
 
 pub(super) fn find_mild_clock_skew(cx: &Context<'_>) -> Vec<Problem> {

@@ -1,6 +1,7 @@
 //! Tests the checks on the cluster as a whole and on its gateways.
 
 use jiff::SignedDuration;
+use kwdb_scale_core::policy::Policy;
 
 use super::{assert_findings, case};
 use crate::support::*;
@@ -109,4 +110,21 @@ case! {
     request: scale_in(&[4]),
     refused_by: [],
     warned_by: ["clock-skew"],
+}
+
+#[test]
+fn a_seed_that_is_not_advertised_passes_only_if_a_member_answers_at_its_own_address() {
+    for (unreached, is_refused) in [(vec![2], false), (vec![2, 3], true)] {
+        let mut cluster = Cluster::new(4);
+        cluster.other_gateways = vec![2, 3];
+        for node in unreached {
+            cluster.fail_query_at_gateway(node, "Cluster", "no route to host");
+        }
+        let mut observation = cluster.observe();
+        observation.gateway = "127.0.0.1:9000".into();
+
+        let findings = assess(&observation, &cluster.request(scale_out(&[5])), &Policy::default()).findings;
+
+        assert_eq!(findings.iter().any(|finding| finding.check == "members-routed"), is_refused);
+    }
 }

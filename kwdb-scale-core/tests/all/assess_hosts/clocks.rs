@@ -31,6 +31,17 @@ fn refuses_a_new_host_whose_clock_is_certainly_too_far_from_the_members() {
     scene.assert_join_has_no_warning();
 }
 
+#[test]
+fn warns_if_a_slow_link_can_hide_a_fatal_skew() {
+    let mut scene = Scene::five_members();
+    for node in 1..NEW_HOST {
+        scene.machine(node).clock = clock(Millis { ahead: 0, uncertainty: 900 });
+    }
+    scene.machine(NEW_HOST).clock = clock(Millis { ahead: 2000, uncertainty: 900 });
+
+    scene.assert_join_warns("host-clock-unclear", &["h6", "could not be judged", "3800 ms"]);
+}
+
 /// A node keeps running if its clock differs from fewer than half of the members. Here the new host and three
 /// of the five members are ahead by more than the limit of 400 ms.
 #[test]

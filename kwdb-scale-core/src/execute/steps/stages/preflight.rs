@@ -109,6 +109,14 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());
     }
 
+    // Nodes and zones that could not be read would look as if they were gone.
+    if let Some(why) = ctx.obs.membership.why_unknown().or(ctx.obs.zones.why_unknown()) {
+        let message = format!("the cluster cannot be compared with the plan: {why}; nothing was done");
+        let advice =
+            "check that the members answer at the addresses that they advertise, and apply the plan again";
+        return Verdict::stop_with(StopReason::Refused, message, refusals, vec![advice.to_owned()]);
+    }
+
     let first = refusing.first().map(|finding| finding.message.clone());
     let why = first.or_else(|| drift.first().map(ToString::to_string));
     let mut evidence = refusals;
