@@ -73,6 +73,8 @@ pub(crate) enum Feature {
     LostMachinesDrop,
     /// The scanner pauses longer between two ranges, so that an idle day is simulated faster.
     SlowScanner,
+    /// Each query takes a round trip of this many milliseconds.
+    Distance(u64),
 }
 
 /// The users of the library. Each has separate journals, unless they share a store.

@@ -60,6 +60,10 @@ impl Generator {
             (Feature::FixedDeadTime, 10),
         ]);
         features.extend(self.network.subset(&[(Feature::LostMachinesDrop, 50)]));
+        let mut link = Random::new(self.seed.rotate_left(8) ^ 4);
+        if link.one_in(3) {
+            features.push(Feature::Distance(100 + 100 * link.below(3) as u64));
+        }
         Setup { seed: self.seed, members, features }
     }
 

@@ -127,6 +127,7 @@ impl FactSource for Watched {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        self.probe.travel().await;
         self.probe.cut_if_due();
         self.probe.check_guard();
 

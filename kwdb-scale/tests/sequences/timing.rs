@@ -1,6 +1,7 @@
 //! Invariants 15 and 16: an act rests on fresh liveness, and the guard acts in time.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::core::plan::Step;
@@ -25,6 +26,16 @@ pub(crate) struct Timing {
 }
 
 impl Probe {
+    /// Waits for one round trip. Concurrent queries wait together, as on a real link.
+    pub(crate) async fn travel(&self) {
+        for feature in &self.setup.features {
+            let crate::action::Feature::Distance(milliseconds) = feature else { continue };
+            let arrival = self.world.now() + Duration::from_millis(*milliseconds);
+            // The simulator's own wait, for which its clock moves in small steps.
+            self.world.wait_for_answer(arrival).await;
+        }
+    }
+
     pub(crate) fn after_answer(&self, answer: &Answer) {
         let Rows::Liveness(rows) = &answer.rows else { return };
         let own = self.world.cluster().process(&answer.gateway).and_then(|process| process.node);
