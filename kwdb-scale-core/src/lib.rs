@@ -140,6 +140,7 @@ pub mod rows;
 pub mod schema;
 pub mod secret;
 pub mod shrinking;
+pub mod sighting;
 pub mod start_command;
 pub mod statement;
 #[cfg(test)]

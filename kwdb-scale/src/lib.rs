@@ -272,6 +272,7 @@ mod review;
 
 mod network;
 mod operation;
+mod outage;
 mod ownership;
 mod status;
 
@@ -341,12 +342,14 @@ pub use kwdb_scale_core::request::{
     Streams,
 };
 pub use kwdb_scale_core::secret::Secret;
+pub use kwdb_scale_core::sighting::Sighting;
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::warning::{Warning, WarningKind};
 pub use kwdb_scale_core::words::in_words;
 pub use operation::{
     Leftover, Operation, Proof, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
 };
+pub use outage::{Outage, OutageAdvice, OutageHost};
 pub use plan::{Plan, Start};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};

@@ -53,11 +53,12 @@ pub(crate) struct Failure {
     /// Extra data for JSON output.
     pub(crate) details: Option<Value>,
     pub(crate) reason: Option<ErrorReason>,
+    pub(crate) outage: Option<Box<kwdb_scale::Outage>>,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), details: None, reason: None }
+        Self { exit, message: message.into(), details: None, reason: None, outage: None }
     }
 
     /// Creates an error for invalid usage, or for a missing or malformed file.

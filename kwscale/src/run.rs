@@ -59,10 +59,9 @@ fn report_failure(ui: &Ui, command: &Command, failure: &Failure) {
             "reason": failure.reason,
             "message": failure.message,
         });
-        if let Some(details) = &failure.details
-            && let Some(map) = object.as_object_mut()
-        {
-            map.insert("details".to_owned(), details.clone());
+        if let Some(map) = object.as_object_mut() {
+            map.extend(failure.details.clone().map(|details| ("details".to_owned(), details)));
+            map.extend(failure.outage.as_ref().map(|outage| ("outage".to_owned(), json!(outage))));
         }
         ui.print(format_args!("{object:#}"));
     } else if command.prints_events() {

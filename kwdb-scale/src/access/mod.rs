@@ -1,5 +1,6 @@
 //! The ports of a cluster: over SQL, the admin RPC and its hosts, or over a simulation.
 
+mod inspector;
 mod supplied;
 mod transport;
 
@@ -46,6 +47,7 @@ pub(crate) enum Access {
 pub(crate) struct Real {
     pub(crate) resolved: Resolved,
     pub(crate) commands: Arc<Commands>,
+    transport: Arc<dyn HostTransport>,
     sql: SqlSource,
     credentials: Option<Secure>,
     supplied: Supplied,
@@ -97,10 +99,17 @@ impl Access {
         let transport: Arc<dyn HostTransport> = Arc::new(transport);
         let authority = build_authority(&resolved, &supplied, credentials.as_ref(), &transport)
             .map_err(|e| spec_error(e.chain()))?;
-        let commands =
-            build_commands(&resolved, transport, &sql, authority, supplied.try_sudo).map_err(spec_error)?;
+        let commands = build_commands(&resolved, transport.clone(), &sql, authority, supplied.try_sudo)
+            .map_err(spec_error)?;
 
-        Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved, supplied })))
+        Ok(Self::Real(Box::new(Real {
+            commands: Arc::new(commands),
+            transport,
+            sql,
+            credentials,
+            resolved,
+            supplied,
+        })))
     }
 
     pub(crate) fn observing_ports(&self) -> Ports {

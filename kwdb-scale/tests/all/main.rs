@@ -29,6 +29,7 @@ mod mocks;
 mod network;
 mod ok_to_stop;
 mod outage;
+mod outage_report;
 mod preflight;
 #[path = "../../../kwdb-scale-core/src/testing/property.rs"]
 mod property;

@@ -28,6 +28,7 @@
 //!     (`rows.rs`).
 //! 18. An ending lists our marks and settings, and only a forced one leaves ranges without the guard
 //!     (`endings.rs`).
+//! 19. After all nodes have stopped, the report starts each member, and no node that was given up (`outage.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -60,6 +61,7 @@ mod moves;
 mod network;
 mod nodes;
 mod operations;
+mod outage;
 mod outcomes;
 mod ports;
 mod probe;

@@ -167,7 +167,9 @@ impl NodeLifecycle for Watched {
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.probe.before_drain_or_stop("stop", node);
-        self.probe.call(Call::Stops, self.inner.lifecycle.stop(node)).await
+        self.probe.call(Call::Stops, self.inner.lifecycle.stop(node)).await?;
+        self.probe.record().given_up.insert(node.node);
+        Ok(())
     }
 
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {

@@ -79,6 +79,8 @@ pub(crate) struct Record {
     pub(crate) is_replaced: bool,
     /// The nodes whose `leaving`, drain or stop has begun.
     pub(crate) being_stopped: BTreeSet<NodeId>,
+    /// The nodes that an operation has stopped, or marked as gone.
+    pub(crate) given_up: BTreeSet<NodeId>,
     /// The undo or pause that restricts the running operation.
     pub(crate) hold: Option<Hold>,
     pub(crate) interruption: Option<(Moment, Arc<Notify>)>,
@@ -310,6 +312,9 @@ impl Probe {
     }
 
     pub(crate) fn after_mark(&self, ids: &[NodeId]) {
+        let gone = self.record().running().ledger.plan.gone();
+        self.record().given_up.extend(ids.iter().filter(|id| gone.contains(id)));
+
         let operation = self.record().running.clone().unwrap();
         self.record().marked_by.extend(ids.iter().map(|id| (*id, operation.clone())));
         self.crash_if_planned();

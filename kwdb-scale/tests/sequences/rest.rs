@@ -41,7 +41,8 @@ pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
         let Some((operator, operation)) = least_tried(scene, &tries).await else {
             restart_members(scene);
             scene.world.advance(BETWEEN_ACTIONS);
-            return check_end_state(scene);
+            check_end_state(scene)?;
+            return Box::pin(crate::outage::obey_the_report(scene)).await;
         };
         let tried = tries.entry(operation.past().id().to_owned()).or_default();
         *tried += 1;

@@ -2,17 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use kwdb_scale::{Cluster, Error, RowStatus, Status};
-use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::kwbase::TrySudo;
 use kwdb_scale_core::kwbase::parse::StatusRow;
-use kwdb_scale_core::request::InventoryHost;
 use kwdb_scale_core::topology::HostName;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::rows;
 use crate::cli::Global;
@@ -22,12 +18,9 @@ use crate::screen::Names;
 use crate::screen::deploy_status::{DeployStatus, print_deploy_statuses};
 use crate::screen::history::describe_running;
 use crate::screen::operations::Overview;
-use crate::screen::outage::{AskedHost, Outage};
 use crate::screen::status::Report;
 use crate::screen::unwatched::{self, warn_of_unguarded_decommission};
 use crate::terminal::Ui;
-
-const HOSTS_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The parts of a status that are read only on request.
 #[derive(Clone, Copy)]
@@ -132,37 +125,20 @@ async fn explain_outage(ui: &Ui, cluster: &Cluster, error: Error) -> Failure {
         return error.into();
     }
 
-    let (hosts, history) = join(ask_hosts(cluster), cluster.journalled()).await;
-    let outage = Outage::new(&hosts, &cluster.only_own(history.unwrap_or_default()).await);
-    let lines = outage.lines();
-
+    let outage = cluster.outage().await;
     let mut failure = Failure::from(error);
     if outage.lacks_majority() && !ui.verbose {
         failure.message =
-            "the cluster cannot be read; start the stopped nodes without waiting for each, and try \
-                           again in a minute; if a node exits at each start, see \"After a power cut\" in \
-                           docs/failures.md"
+            "the cluster cannot be read; start nodes as this report says, without waiting for each, and try again \
+             in a minute; if a node exits at each start, see \"After a power cut\" in docs/failures.md"
                 .to_owned();
     }
     if ui.json() {
-        failure.message = [vec![failure.message], lines].concat().join("\n");
-    } else if !lines.is_empty() {
-        ui.show(format_args!("{}\n\n", lines.join("\n")));
+        failure.message = format!("{}\n{outage}", failure.message);
+    } else {
+        ui.show(format_args!("{outage}\n\n"));
     }
-    failure
-}
-
-async fn ask_hosts(cluster: &Cluster) -> Vec<AskedHost> {
-    let lifecycle = &cluster.ports().lifecycle;
-    let ask = async |(name, host): (HostName, InventoryHost)| {
-        let facts = match timeout(HOSTS_DEADLINE, lifecycle.inspect(&name)).await {
-            Ok(Ok(facts)) => Fact::Known(facts),
-            Ok(Err(error)) if !error.kind().is_transient() => Fact::Unknown(error.chain()),
-            _ => Fact::unknown("the machine is off, or does not answer"),
-        };
-        AskedHost { name, address: host.address, facts }
-    };
-    join_all(cluster.inventory().hosts.into_iter().map(ask)).await
+    Failure { outage: Some(Box::new(outage)), ..failure }
 }
 
 /// Returns the JSON of `kwscale status`. It is `status`, with a journal path and the next commands added to

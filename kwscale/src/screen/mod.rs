@@ -17,7 +17,6 @@ mod names;
 pub(crate) mod new_configuration;
 pub(crate) mod next_steps;
 pub(crate) mod operations;
-pub(crate) mod outage;
 pub(crate) mod outcome;
 pub(crate) mod progress;
 pub(crate) mod recommissioned;

@@ -7,7 +7,7 @@ use crate::support::{Case, Running};
 
 impl Fleet<'_> {
     /// Puts the link between the operator's machine and the bridge, until the result is dropped.
-    fn slow_down_operator(&self, milliseconds: &str, megabits: &str) -> Running {
+    pub(super) fn slow_down_operator(&self, milliseconds: &str, megabits: &str) -> Running {
         let namespace = self.dir.path().file_name().unwrap().to_str().unwrap();
         let mut relay = Command::new("nsenter");
         relay.args([&format!("--net=/run/netns/{namespace}"), "python3"]);

@@ -7,6 +7,7 @@ pub(crate) mod cures;
 pub(crate) mod distance;
 pub(crate) mod first_day;
 pub(crate) mod network;
+pub(crate) mod outage;
 pub(crate) mod restart;
 pub(crate) mod units;
 

@@ -1,0 +1,184 @@
+//! Says which nodes to start while the cluster does not answer. The hosts and the journals are then the only
+//! sources.
+
+mod given_up;
+mod text;
+
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join, join_all};
+use kwdb_scale_core::ports::distance::unless_silent_on;
+use kwdb_scale_core::ports::{HostFacts, PortError};
+use kwdb_scale_core::sighting::{Inspected, Sighting};
+use kwdb_scale_core::topology::{Address, HostName, NodeId};
+use serde::Serialize;
+
+use crate::cluster::Cluster;
+
+const HOST_DEADLINE: Duration = Duration::from_secs(15);
+
+/// What the hosts and the journals show of a cluster that does not answer. `Display` prints it for a person.
+///
+/// **It cannot know what was done without these journals.** Somebody may have removed a node that it says to
+/// start, or recommissioned one that it says to leave off. So give it to a person, and start nothing by it.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Outage {
+    /// The configured hosts, followed by the others on which a journal has given a node up.
+    pub hosts: Vec<OutageHost>,
+    /// `true` if a journal is damaged, or if they cannot be listed.
+    pub lacks_journals: bool,
+}
+
+/// One host in an [`Outage`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct OutageHost {
+    /// Its name. `None` if it is not configured.
+    pub host: Option<HostName>,
+    /// The RPC address of its node.
+    pub address: Address,
+    /// What was seen there.
+    #[serde(flatten)]
+    pub sighting: Sighting,
+    /// Its node, if a journal of this cluster has stopped it or given it up as gone.
+    pub given_up: Option<NodeId>,
+    /// What a person should do.
+    pub advice: OutageAdvice,
+    /// The command that starts its unit or container, if it has one.
+    pub start_command: Option<String>,
+}
+
+/// What a person should do on a host. That is never to stop a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum OutageAdvice {
+    /// Nothing, because its node runs.
+    LeaveRunning,
+    /// Start its node.
+    Start,
+    /// Find or repair what the [`Sighting`] names, before anything is started there.
+    CheckFirst,
+    /// Do not start its node.
+    LeaveOff,
+}
+
+impl Outage {
+    /// Returns `true` if the stopped nodes are enough to explain why the cluster does not answer.
+    pub fn lacks_majority(&self) -> bool {
+        let mut running = 0;
+        let mut stopped = 0;
+        for host in self.hosts.iter().filter(|host| host.given_up.is_none()) {
+            match host.sighting {
+                Sighting::Running => running += 1,
+                Sighting::Stopped
+                | Sighting::DiskFull
+                | Sighting::DiskReadOnly
+                | Sighting::StoreUnseen(_) => {
+                    stopped += 1;
+                }
+                _ => {}
+            }
+        }
+        stopped >= running.max(1)
+    }
+}
+
+impl OutageHost {
+    fn new(host: Option<HostName>, address: Address, sighting: Sighting) -> Self {
+        let advice = match sighting {
+            Sighting::Running => OutageAdvice::LeaveRunning,
+            Sighting::Stopped => OutageAdvice::Start,
+            _ => OutageAdvice::CheckFirst,
+        };
+        Self { host, address, sighting, given_up: None, advice, start_command: None }
+    }
+
+    fn give_up(&mut self, node: NodeId) {
+        self.given_up = Some(node);
+        self.start_command = None;
+        if self.sighting != Sighting::Running {
+            self.advice = OutageAdvice::LeaveOff;
+        }
+    }
+}
+
+/// # While the cluster does not answer
+impl Cluster {
+    /// Asks the hosts and the journals which nodes run, which to start, and which must stay off. Call it when
+    /// [`status`](Self::status) fails with a [transient](crate::Error::is_transient) error. It changes nothing,
+    /// and waits 15 seconds for a silent host.
+    pub async fn outage(&self) -> Outage {
+        self.build_outage().await
+    }
+
+    fn build_outage(&self) -> BoxFuture<'_, Outage> {
+        Box::pin(async move {
+            let configured = self.inventory().hosts.into_iter();
+            let visits = join_all(configured.map(|(name, host)| self.visit(name, host.address)));
+            let (mut hosts, history) = join(visits, self.journalled()).await;
+            let Ok(history) = history else { return Outage { hosts, lacks_journals: true } };
+
+            let own = self.only_own(history.clone()).await;
+            for leaving in given_up::nodes(&own) {
+                if hosts.iter().all(|host| host.address != leaving.address) {
+                    let sighting = Sighting::Unknown("its host is not configured".to_owned());
+                    hosts.push(OutageHost::new(None, leaving.address.clone(), sighting));
+                }
+                for host in hosts.iter_mut().filter(|host| host.address == leaving.address) {
+                    host.give_up(leaving.node);
+                }
+            }
+
+            let taken = self.addresses_taken_by_others(&history);
+            for host in &mut hosts {
+                if let Some(other) = taken.get(&host.address) {
+                    let sighting =
+                        Sighting::Unknown(format!("by the journals, it has moved to cluster {other}"));
+                    *host = OutageHost::new(host.host.take(), host.address.clone(), sighting);
+                }
+            }
+            Outage { hosts, lacks_journals: history.damaged().next().is_some() }
+        })
+    }
+
+    async fn visit(&self, name: HostName, address: Address) -> OutageHost {
+        let inspection = self.inspect_what_will_run(&name, &address);
+        let (sighting, start_command) =
+            match unless_silent_on(&*self.ports().clock, HOST_DEADLINE, inspection).await {
+                Some(Ok(facts)) => {
+                    let inspected = Inspected { facts: &facts, address: &address };
+                    (inspected.sighting(), inspected.start_command())
+                }
+                Some(Err(error)) if !error.kind().is_transient() => (Sighting::Unknown(error.chain()), None),
+                _ => (Sighting::Unknown("the machine is off, or does not answer".to_owned()), None),
+            };
+        OutageHost { start_command, ..OutageHost::new(Some(name), address, sighting) }
+    }
+
+    /// In an outage there is no time to correct the configuration, whose sudo or stores may be wrong.
+    async fn inspect_what_will_run(
+        &self,
+        name: &HostName,
+        address: &Address,
+    ) -> Result<HostFacts, PortError> {
+        let as_configured = self.ports().lifecycle.inspect(name).await;
+        let Some(mut inspector) = self.0.access.real().and_then(|real| real.inspector(name)) else {
+            return as_configured;
+        };
+
+        let facts = match as_configured {
+            Err(error) if !error.kind().is_transient() && inspector.drop_sudo().await => {
+                inspector.inspect().await?
+            }
+            result => result?,
+        };
+        let Some(stores) = (Inspected { facts: &facts, address }).other_stores_of_unit() else {
+            return Ok(facts);
+        };
+
+        inspector.use_stores(stores);
+        Ok(inspector.inspect().await.unwrap_or(facts))
+    }
+}

@@ -1,0 +1,83 @@
+//! The report on an outage, for a person.
+
+use std::fmt;
+
+use kwdb_scale_core::sighting::Sighting;
+
+use super::{Outage, OutageAdvice, OutageHost};
+
+const CAVEAT: &str = "what was done without these journals is unknown: nodes that were removed elsewhere cannot be \
+                      told from members, so leave those off; one that was recommissioned or added since is a member";
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut hosts = Vec::from_iter(&self.hosts);
+        hosts.sort_by_key(|host| (host.given_up.is_some(), &host.sighting, &host.start_command));
+
+        for alike in hosts.chunk_by(|one, other| line(one, "") == line(other, "")) {
+            let names = Vec::from_iter(alike.iter().copied().map(name)).join(", ");
+            if let Some(first) = alike.first() {
+                writeln!(f, "{}", line(first, &names))?;
+            }
+        }
+
+        if self.lacks_journals {
+            writeln!(f, "not all journals can be read")?;
+        }
+        f.write_str(CAVEAT)
+    }
+}
+
+fn name(host: &OutageHost) -> String {
+    let name = host.host.as_ref().map_or_else(|| host.address.to_string(), ToString::to_string);
+    match host.given_up {
+        Some(node) => format!("{name} ({node})"),
+        None => name,
+    }
+}
+
+fn line(host: &OutageHost, names: &str) -> String {
+    let seen = describe(&host.sighting);
+    if host.advice == OutageAdvice::LeaveOff {
+        return format!("removed, and must stay off: {names}; now {seen}");
+    }
+    if host.given_up.is_some() {
+        return format!("running, although a journal has removed it: {names}");
+    }
+
+    let how = match &host.start_command {
+        Some(command) => format!("with: {command}"),
+        None => "on its store, with the command that started it before".to_owned(),
+    };
+    let rest = match &host.sighting {
+        Sighting::Stopped => format!("; start each {how}"),
+        Sighting::DiskFull => format!("; make room without deleting a file of KWDB, and then start it {how}"),
+        Sighting::DiskReadOnly => format!("; read the kernel's log, repair the file system, and then start it {how}"),
+        Sighting::StoreUnseen(why) => format!(
+            "; {why}, so first check that its disks are mounted and that its store has the file CURRENT; only then \
+             start it {how}"
+        ),
+        Sighting::NoStore => {
+            "; start nothing there; if it was a member, check that its disk is mounted, and that the configuration names its store".to_owned()
+        }
+        Sighting::OtherStore(_) => "; check its stores and its address in the configuration, and whether it is a clone".to_owned(),
+        Sighting::OtherMachine => "; check its transport and ssh in the configuration, and then its disks".to_owned(),
+        Sighting::Unknown(why) => format!(": {why}"),
+        _ => String::new(),
+    };
+    format!("{seen}: {names}{rest}")
+}
+
+fn describe(sighting: &Sighting) -> String {
+    match sighting {
+        Sighting::Running => "running",
+        Sighting::Stopped | Sighting::StoreUnseen(_) => "stopped",
+        Sighting::DiskFull => "stopped, with a full disk",
+        Sighting::DiskReadOnly => "stopped, with a read-only disk",
+        Sighting::NoStore => "without a store",
+        Sighting::OtherStore(address) => return format!("with the store of the node at {address}"),
+        Sighting::OtherMachine => "answered by another machine, without its address and its store",
+        _ => "unknown",
+    }
+    .to_owned()
+}
