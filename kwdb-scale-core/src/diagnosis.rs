@@ -13,7 +13,7 @@ use crate::health::range_health;
 use crate::host_facts::{DirectoryUse, HostFacts};
 use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation};
-use crate::topology::{NodeClass, NodeId};
+use crate::topology::{NodeClass, NodeId, StartMode};
 
 /// A disk with fewer free bytes is full. A write that fails can leave up to one file's worth of space.
 const LEAST_FREE_BYTES: u64 = 64 << 20;
@@ -279,22 +279,7 @@ impl Diagnosis {
 
     /// Returns the [sentence](Self::describe) and the [cure](Self::cure) in one line.
     pub fn advise(self, names: &[impl Display]) -> String {
-        let for_each = if names.len() > 1 && self != Self::NoMajority { "for each, " } else { "" };
-        format!("{}; {for_each}{}", self.describe(names), self.cure())
-    }
-
-    /// Adds to `advice` what to check after a power cut, if the cluster has time-series data and the advice
-    /// is to start the node.
-    #[doc(hidden)]
-    pub fn with_power_cut(self, advice: impl Into<String>, has_series: bool) -> String {
-        let mut advice = advice.into();
-        if has_series && matches!(self, Self::Unknown | Self::HostSilent | Self::Ended | Self::Restarting) {
-            advice.push_str(
-                "; a power cut can damage its time-series files, so run status --rows once it is up, and if it crashes \
-                 again, read logs/TsEngine.log in its store, and \"After a power cut\" in docs/failures.md",
-            );
-        }
-        advice
+        Adviser::default().advise(self, names)
     }
 
     /// Returns `true` if the node's machine or store may be lost, so that a removal with `--gone` is worth
@@ -310,6 +295,61 @@ impl Diagnosis {
                 | Self::Replaced { .. }
                 | Self::OtherCluster
         )
+    }
+}
+
+/// Fits advice to a cluster. With a single replica, no node can be removed, and no rows can be compared.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Adviser {
+    is_single_replica: bool,
+    has_series: bool,
+}
+
+impl Adviser {
+    pub fn new(mode: Option<&StartMode>, has_series: bool) -> Self {
+        Self { is_single_replica: mode == Some(&StartMode::SingleReplica), has_series }
+    }
+
+    pub fn of(obs: &Observation) -> Self {
+        Self::new(obs.start_mode().known(), obs.has_series())
+    }
+
+    pub fn advise(self, diagnosis: Diagnosis, names: &[impl Display]) -> String {
+        let for_each = if names.len() > 1 && diagnosis != Diagnosis::NoMajority { "for each, " } else { "" };
+        format!("{}; {for_each}{}", diagnosis.describe(names), self.cure(diagnosis))
+    }
+
+    pub fn cure(self, diagnosis: Diagnosis) -> String {
+        use Diagnosis::{Ended, HostSilent, Replaced, Restarting, Stalled, Unknown};
+
+        match diagnosis {
+            Replaced { .. } if self.is_single_replica => {
+                "find its store, and start it on that at a free address".to_owned()
+            }
+            Stalled if self.is_single_replica => "if that lasts, check its disk and its load".to_owned(),
+            Unknown | HostSilent | Ended | Restarting if self.has_series => {
+                let compare =
+                    if self.is_single_replica { "" } else { "run status --rows once it is up, and " };
+                format!(
+                    "{}; a power cut can damage its time-series files, so {compare}if it crashes again, read \
+                     logs/TsEngine.log in its store, and \"After a power cut\" in docs/failures.md",
+                    diagnosis.cure()
+                )
+            }
+            _ => diagnosis.cure().to_owned(),
+        }
+    }
+
+    /// Returns `advice`, which leads to the removal of a node, unless the cluster would refuse that.
+    pub fn removal(self, advice: impl Into<String>) -> String {
+        if !self.is_single_replica {
+            return advice.into();
+        }
+        "a single-replica cluster needs every store: a node's data is unavailable while it is down, and only a backup \
+         replaces a lost store; to change a machine, move its store, as \"A single-replica cluster\" in \
+         docs/operations.md shows"
+            .to_owned()
     }
 }
 

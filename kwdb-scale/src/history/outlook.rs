@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kwdb_scale_core::diagnosis::{diagnose, group};
+use kwdb_scale_core::diagnosis::{Adviser, diagnose, group};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
@@ -243,12 +243,9 @@ fn default_manual_cure(
     };
     let groups = group(dead.iter().filter_map(diagnosed));
     if !groups.is_empty() {
-        let has_series = observation.is_some_and(Observation::has_series);
-        let advice = Vec::from_iter(
-            groups
-                .iter()
-                .map(|(diagnosis, names)| diagnosis.with_power_cut(diagnosis.advise(names), has_series)),
-        );
+        let adviser = observation.map(Adviser::of).unwrap_or_default();
+        let advice =
+            Vec::from_iter(groups.iter().map(|(diagnosis, names)| adviser.advise(*diagnosis, names)));
         return Some(Cure::Person(format!("{}; then resume", advice.join("; "))));
     }
 

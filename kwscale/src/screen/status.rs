@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use kwdb_scale::{NodeStatus, RangeStatus, Status};
-use kwdb_scale_core::diagnosis::group;
+use kwdb_scale_core::diagnosis::{Adviser, group};
 use kwdb_scale_core::policy::{MIN_MEMBERS, is_default};
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 use kwdb_scale_core::version::Version;
 use kwdb_scale_core::words::size;
 
@@ -110,13 +110,14 @@ impl Report<'_> {
             text.push_str(&format!("{}\n", diagnosis.describe(&names)));
         }
 
-        // With time-series data, the advice also says what to check after a power cut.
+        let mode = self.0.start_mode.as_deref().map(StartMode::from);
         let has_series = self.0.ranges.as_ref().is_some_and(|ranges| ranges.has_time_series);
+        let adviser = Adviser::new(mode.as_ref(), has_series);
         for (diagnosis, names) in group(sick.clone()) {
-            text.push_str(&format!("{}\n", diagnosis.with_power_cut(diagnosis.advise(&names), has_series)));
+            text.push_str(&format!("{}\n", adviser.advise(diagnosis, &names)));
         }
         if !sick.is_empty() && sick.iter().all(|(diagnosis, _)| diagnosis.may_be_gone()) {
-            text.push_str(&format!("{}\n", self.advice_if_gone(global)));
+            text.push_str(&format!("{}\n", adviser.removal(self.advice_if_gone(global))));
         }
         text
     }

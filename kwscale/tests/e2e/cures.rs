@@ -70,3 +70,17 @@ fn replace_an_unusable_journal_directory(lab: &TestLab<'_>, plan: &str) {
         .says(&["give another as `journal`"]);
     lab.rewrite(|text| text.replace(READ_ONLY, &format!("{other:?}")));
 }
+
+pub(crate) fn single_replica_cluster_is_never_told_to_shrink(case: &Case) {
+    let lab = case.lab(3, SPEED, &["--single-replica"]);
+    let mut answers = vec![lab.kwscale(&["ok-to-stop", "n1"]), lab.kwscale(&["safe-to-wipe", "n2"])];
+
+    lab.lab_command("kill", &["n2"]);
+    case.until("n2 is dead", 60, || lab.kwscale(&["status"]).stdout.contains(" dead "));
+    answers.push(lab.kwscale(&["status"]));
+
+    for answer in answers {
+        let text = answer.says(&["move its store"]).to_string();
+        assert!(["scale it in", "--gone", "--rows"].iter().all(|advice| !text.contains(advice)), "{text}");
+    }
+}

@@ -563,6 +563,11 @@ const SLOW: &[Entry] = &[
         cures::lead_to_a_scale_out,
         "a real node's host has an env already",
     ),
+    sim_only(
+        "cures_of_a_single_replica_cluster",
+        cures::single_replica_cluster_is_never_told_to_shrink,
+        "a real n2 may hold system ranges",
+    ),
     both("init_needs_certs_for_a_secure_cluster", init::needs_certs_for_a_secure_cluster),
     sim_only(
         "lab_cluster_starts_and_answers_kwbase_commands",

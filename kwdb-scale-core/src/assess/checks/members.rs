@@ -7,6 +7,7 @@ use super::subjects::{comma_separated, name};
 use super::{Problem, gone, take_over};
 use crate::assess::remedy::{AWAIT_REPAIR, cure_for_empty};
 use crate::assess::{Context, OperationKind, Remedy, Retry};
+use crate::diagnosis::Adviser;
 use crate::fact::Fact;
 use crate::observation::Node;
 use crate::observation::gone::is_down;
@@ -99,15 +100,13 @@ fn liveness_evidence(node: &Node) -> Vec<String> {
 
 fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
     let diagnosis = diagnosis_of(cx, node);
-    let cure = diagnosis.with_power_cut(diagnosis.cure(), cx.has_series);
+    let adviser = Adviser::of(cx.obs);
+    let cure = adviser.cure(diagnosis);
     if !diagnosis.may_be_gone() {
         return cure;
     }
 
-    if cx.single_replica() {
-        return format!("{cure}; if it will not come back, its data must be restored from a backup");
-    }
-    format!("{cure}; if it will not come back: {}", gone::replace_or_remove_cure(cx))
+    format!("{cure}; if it will not come back: {}", adviser.removal(gone::replace_or_remove_cure(cx)))
 }
 
 pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {

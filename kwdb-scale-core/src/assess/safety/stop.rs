@@ -8,7 +8,7 @@ use super::{Answer, Question, describe_class};
 use crate::assess::Retry;
 use crate::assess::streams::{enabled_streams, refused_stream_cure};
 use crate::details::Details;
-use crate::diagnosis::diagnose;
+use crate::diagnosis::{Adviser, diagnose};
 use crate::fact::Fact;
 use crate::observation::gone::{is_down, time_until_dead};
 use crate::observation::{Node, Observation};
@@ -136,8 +136,8 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
                 ranges.len(),
                 list.join(", ")
             ),
-            "stop fewer nodes at once, or bring the others back as the status advises; to remove a node permanently, \
-             scale it in first",
+            &Adviser::of(obs).removal("stop fewer nodes at once, or bring the others back as the status advises; to remove a node permanently, \
+             scale it in first"),
             Retry::WhenFactChanges("replicas of the ranges named".to_owned()),
         );
         for node in absent {

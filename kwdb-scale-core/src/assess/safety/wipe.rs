@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Answer, Question, describe_class};
 use crate::assess::Retry;
 use crate::details::Details;
-use crate::diagnosis::{Diagnosis, diagnose};
+use crate::diagnosis::{Adviser, Diagnosis, diagnose};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::observation::{Node, Observation};
@@ -127,15 +127,15 @@ fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.class != NodeClass::Removed {
         let cure = match node.class {
-            NodeClass::Member => "scale it in first",
+            NodeClass::Member => &Adviser::of(obs).removal("scale it in first"),
             NodeClass::Leaving if node.is_live == Fact::Known(false) => {
                 "wait until its replicas are replaced, and try again"
             }
             NodeClass::Leaving => "wait until it is empty, stop it, and try again",
-            NodeClass::Dead => &format!(
+            NodeClass::Dead => &Adviser::of(obs).removal(format!(
                 "{}; a dead node's data may be needed until it is removed",
                 diagnose(obs, id, None).unwrap_or(Diagnosis::Unknown).cure()
-            ),
+            )),
             NodeClass::Removed | NodeClass::Unknown => "try again when its state is known",
         };
         answer.add_objection(

@@ -3,6 +3,7 @@
 
 use crate::diagnosis::Diagnosis;
 use crate::execute::steps::vocabulary::names::name;
+use crate::execute::steps::vocabulary::sickness;
 use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::vocabulary::view::gateway_views;
 use crate::fact::Fact;
@@ -30,8 +31,7 @@ pub(in crate::execute) fn watch(ctx: &mut Ctx<'_>) {
             let text = format!(
                 "the new {} has restarted; {}",
                 name(&ctx.state.ledger, node.id),
-                Diagnosis::Restarting
-                    .with_power_cut(Diagnosis::Restarting.cure(), ctx.state.comparisons.has_series())
+                sickness::adviser(ctx).cure(Diagnosis::Restarting)
             );
             ctx.warn(Warning::new(WarningKind::NodeRestarted, text).with_node(node.id));
         }

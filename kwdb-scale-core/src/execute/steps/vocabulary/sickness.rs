@@ -2,7 +2,7 @@
 
 use super::names::name;
 use super::verdict::Ctx;
-use crate::diagnosis::{Clue, Diagnosis, diagnose, group};
+use crate::diagnosis::{Adviser, Clue, Diagnosis, diagnose, group};
 use crate::ports::ProcessState;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
@@ -16,10 +16,12 @@ pub(in crate::execute) fn describe(ctx: &Ctx<'_>, nodes: &[NodeId]) -> String {
 /// Like [`describe`], with the cures.
 pub(in crate::execute) fn advise(ctx: &Ctx<'_>, nodes: &[NodeId]) -> String {
     let groups = by_diagnosis(ctx, nodes).into_iter();
-    let has_series = ctx.state.comparisons.has_series();
-    let advice =
-        groups.map(|(diagnosis, names)| diagnosis.with_power_cut(diagnosis.advise(&names), has_series));
+    let advice = groups.map(|(diagnosis, names)| adviser(ctx).advise(diagnosis, &names));
     Vec::from_iter(advice).join("; ")
+}
+
+pub(in crate::execute) fn adviser(ctx: &Ctx<'_>) -> Adviser {
+    Adviser::new(Some(&ctx.state.ledger.plan.start_mode), ctx.state.comparisons.has_series())
 }
 
 /// Returns what a person must do before a resume, if any of these nodes are down.
