@@ -23,7 +23,11 @@ pub(crate) enum WayToFinish {
     TakeOver,
     /// A marked node is down.
     Gone,
-    /// A member is down, or too few members remain.
+    /// Too few members remain to take its replicas.
+    Replace,
+    /// A marked node is down, and too few members remain to repair it.
+    StartAgain,
+    /// A member is down.
     None,
 }
 
@@ -67,15 +71,19 @@ fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayT
         resumable.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id)));
     let is_down = status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some());
     let are_all_up = status.nodes.iter().all(|node| node.down_since.is_none());
-    let can_take_over = status.members >= MIN_MEMBERS && are_all_up;
+    let unmarked =
+        status.nodes.iter().filter(|node| matches!(node.class, NodeClass::Member | NodeClass::Dead));
+    let has_too_few = unmarked.count() < MIN_MEMBERS;
 
     // Prefer to resume the operation that has set the marks. If a marked node is down, no recommission is
     // offered beside that.
     if can_resume_all {
         if is_down { WayToFinish::OnlyResume } else { WayToFinish::Resume }
     } else if is_down {
-        WayToFinish::Gone
-    } else if can_take_over {
+        if has_too_few { WayToFinish::StartAgain } else { WayToFinish::Gone }
+    } else if has_too_few {
+        WayToFinish::Replace
+    } else if are_all_up {
         WayToFinish::TakeOver
     } else {
         WayToFinish::None
@@ -136,7 +144,9 @@ fn warning_of_possible_marks(plan: &Plan, nodes: &[NodeId]) -> Option<String> {
 /// Returns advice for marked `nodes` that no running operation guards: how to finish their decommission and,
 /// unless one of them is down, how to recommission them. Each line begins with a newline and is indented.
 pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], way: WayToFinish) -> String {
-    let check = command(global, format_args!("check scale-in {} --take-over", ids(nodes).replace(',', "")));
+    let list = ids(nodes).replace(',', "");
+    let check = command(global, format_args!("check scale-in {list} --take-over"));
+    let keep = format!("recommission with {}", command_in(global, journal, recommission(nodes)));
     let resume = format!("continue with {}", command_in(global, journal, "resume"));
     let finish = match way {
         WayToFinish::Resume => resume,
@@ -148,9 +158,21 @@ pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], 
             return "\n  another machine may be repairing it; if not, scale it in or replace it, with --gone"
                 .to_owned();
         }
+        WayToFinish::Replace => {
+            return format!(
+                "\n  that cannot finish, because {MIN_MEMBERS} members must remain: keep it running, and {keep}\n  \
+                 to retire its machine, then add a node in its place: replace {list} --with HOST"
+            );
+        }
+        WayToFinish::StartAgain => {
+            return format!(
+                "\n  too few members remain to take its replicas: if it was only stopped, start it on its store, \
+                 and then {keep}\n  if its machine or its store is gone, replace it, with --gone"
+            );
+        }
         WayToFinish::None => "continue where it was started".to_owned(),
     };
-    format!("\n  {finish}\n  or recommission with {}", command_in(global, journal, recommission(nodes)))
+    format!("\n  {finish}\n  or {keep}")
 }
 
 #[cfg(test)]

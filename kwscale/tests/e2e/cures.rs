@@ -84,3 +84,30 @@ pub(crate) fn single_replica_cluster_is_never_told_to_shrink(case: &Case) {
         assert!(["scale it in", "--gone", "--rows"].iter().all(|advice| !text.contains(advice)), "{text}");
     }
 }
+
+pub(crate) fn one_of_three_members_was_marked_by_hand(case: &Case) {
+    let lab = case.lab(3, SPEED, &["--ranges", "4"]);
+    let mark = format!(
+        "{:?} node decommission 3 --wait=none --insecure --host={}",
+        lab.kwbase(),
+        lab.listen_addr("n1")
+    );
+    let await_advice = |words: &str| {
+        case.until(words, 60, || lab.kwscale(&["status"]).stderr.contains(words));
+        lab.kwscale(&["status"])
+    };
+
+    case.paste(&mark).exit(0);
+    lab.lab_command("kill", &["n3"]);
+    await_advice("start it on its store").says(&["recommission 3"]);
+    lab.lab_command("restart", &["n3"]);
+    await_advice("cannot finish");
+    lab.kwscale(&["recommission", "3"]).exit(0);
+    assert_eq!(lab.status().members(), [1, 2, 3]);
+
+    case.paste(&mark).exit(0);
+    let change = await_advice("cannot finish").excerpt("replace 3", "--take-over").replace("HOST", "n4");
+    lab.lab_command("add", &[]);
+    lab.change(&Vec::from_iter(change.split(' ')));
+    assert_eq!(lab.status().members(), [1, 2, 4]);
+}

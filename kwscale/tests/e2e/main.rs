@@ -568,6 +568,7 @@ const SLOW: &[Entry] = &[
         cures::single_replica_cluster_is_never_told_to_shrink,
         "a real n2 may hold system ranges",
     ),
+    both("cures_of_a_mark_that_cannot_finish", cures::one_of_three_members_was_marked_by_hand),
     both("init_needs_certs_for_a_secure_cluster", init::needs_certs_for_a_secure_cluster),
     sim_only(
         "lab_cluster_starts_and_answers_kwbase_commands",
