@@ -139,7 +139,8 @@ impl ClusterBuilder {
     }
 
     /// Sets when reading a host tries sudo, although the host's configuration does not enable it.
-    #[doc(hidden)]
+    /// [`TrySudo::Always`] makes [`Machine::sudo`](kwdb_scale_core::host_facts::Machine::sudo) known on every
+    /// host. Some hosts count a refusal as a failed login, and lock the account at the third.
     pub fn trying_sudo(mut self, when: TrySudo) -> Self {
         self.supplied.try_sudo = when;
         self

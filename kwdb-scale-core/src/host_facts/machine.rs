@@ -40,8 +40,8 @@ pub struct Machine {
     /// The user who runs commands there.
     pub user: Fact<String>,
     /// `true` if that user may become root without a password (`sudo -n true`). `false` if sudo is not
-    /// installed. It is unknown if no fact has needed root, because a host may count a refusal as a failed
-    /// login.
+    /// installed. A host may count a refusal as a failed login, so this is known only if the configuration
+    /// enables sudo, if a fact has needed root, or with `trying_sudo(TrySudo::Always)` of a builder.
     pub sudo: Fact<bool>,
     /// The installer's [`MODE_FILE`]; `None` when there is none.
     pub installed: Fact<Option<Installed>>,

@@ -425,9 +425,11 @@ fn build_commands(
     authority: Option<Authority>,
     try_sudo: TrySudo,
 ) -> Result<Commands, String> {
+    let with_sudo = resolved.reach.iter().filter(|(_, reach)| reach.sudo().is_some());
     let mut kwbase = Kwbase::new(transport, resolved.hosts.clone())
         .map_err(|e| e.to_string())?
         .trying_sudo(try_sudo)
+        .with_sudo_on(with_sudo.map(|(name, _)| name.clone()))
         .with_clock(Arc::new(SystemClock::new()))
         .with_facts(Arc::new(sql.clone()));
     if let Some(control) = &resolved.control_host {

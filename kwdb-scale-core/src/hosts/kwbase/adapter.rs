@@ -121,8 +121,16 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self
     }
 
-    /// Sets when reading a host tries sudo.
+    /// Names the hosts whose transport uses sudo.
     #[doc(hidden)]
+    #[must_use]
+    pub fn with_sudo_on(mut self, hosts: impl IntoIterator<Item = HostName>) -> Self {
+        self.sudo.enabled_on = hosts.into_iter().collect();
+        self
+    }
+
+    /// Sets when reading a host tries sudo. [`TrySudo::Always`] makes
+    /// [`Machine::sudo`](crate::host_facts::Machine::sudo) known.
     #[must_use]
     pub fn trying_sudo(mut self, when: TrySudo) -> Self {
         self.sudo.when = when;

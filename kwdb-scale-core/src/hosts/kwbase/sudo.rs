@@ -3,12 +3,11 @@
 //! Some hosts count a refused `sudo -n` as a failed login (sudo 1.9.9, or `noninteractive_auth`), and
 //! pam_faillock locks the account at the third.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::fact::Fact;
-use crate::host_facts::SUDO_NOT_ASKED;
 use crate::hosts::command::KwbaseHost;
 use crate::hosts::probe::MayRoot;
 use crate::hosts::probe::read::Report;
@@ -19,8 +18,8 @@ use crate::version::Version;
 const REFUSAL_LASTS: Duration = Duration::from_secs(15 * 60);
 
 /// Says when reading a host tries sudo, although the host's configuration does not enable it.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum TrySudo {
     /// The caller needs to know whether sudo works.
     Always,
@@ -40,6 +39,8 @@ enum Answer {
 #[derive(Clone, Debug, Default)]
 pub(super) struct SudoAnswers {
     pub(super) when: TrySudo,
+    /// The hosts whose configuration enables sudo.
+    pub(super) enabled_on: BTreeSet<HostName>,
     answers: Arc<Mutex<BTreeMap<HostName, Answer>>>,
 }
 
@@ -60,8 +61,9 @@ impl SudoAnswers {
     /// Returns the permission for a script that may get along without root.
     pub(super) fn at_first(&self, host: &HostName) -> MayRoot {
         let was_granted = matches!(self.answers().get(host), Some(Answer::Granted));
+        let is_wanted = self.when == TrySudo::Always || self.enabled_on.contains(host);
         match self.when_needed(host) {
-            MayRoot::Ask if !was_granted && self.when != TrySudo::Always => MayRoot::Unasked,
+            MayRoot::Ask if !was_granted && !is_wanted => MayRoot::Unasked,
             permission => permission,
         }
     }
@@ -78,7 +80,7 @@ impl SudoAnswers {
 
 /// Returns `true` if an inspection that has not tried sudo lacks a fact for that reason.
 pub(super) fn lacks_root(host: &KwbaseHost, report: &Report) -> bool {
-    if report.machine.sudo.why_unknown() != Some(SUDO_NOT_ASKED) {
+    if !report.has_skipped_sudo {
         return false;
     }
 
@@ -132,6 +134,13 @@ mod tests {
         assert_eq!(count_calls_of_sudo(TrySudo::IfNeeded, NEEDS_NO_ROOT, "yes").await, 0);
         assert_eq!(count_calls_of_sudo(TrySudo::IfNeeded, NEEDS_ROOT, "yes").await, 3);
         assert_eq!(count_calls_of_sudo(TrySudo::Never, NEEDS_ROOT, "yes").await, 0);
+    }
+
+    #[test]
+    fn sudo_is_asked_at_once_where_it_is_configured() {
+        let answers = SudoAnswers { enabled_on: ["n1".into()].into(), ..SudoAnswers::default() };
+
+        assert_eq!(["n1", "n2"].map(|host| answers.at_first(&host.into())), [MayRoot::Ask, MayRoot::Unasked]);
     }
 
     #[tokio::test]

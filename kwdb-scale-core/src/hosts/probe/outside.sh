@@ -61,6 +61,12 @@ inspect() {
   state=$(bound "$@" inspect --type container -f '{{.State.Status}} {{.Config.Image}} {{json .Path}} {{json .Args}} {{json .Config.Env}}' \
     "$container" 2>&1 </dev/null)
 }
+# An engine may be there for other work, and a refused sudo can lock the account.
+is_container_named() {
+  [ "$engines" != "$1" ] || return 0
+  printf '%s\n' "${unit:-}" | grep -Eq '^ExecStart=.*(docker|podman)' ||
+    head -n 1 /etc/kaiwudb/info/MODE 2>/dev/null | grep -q '^container'
+}
 seen() {
   via=
   inspect "$1" && return 0
@@ -69,7 +75,7 @@ seen() {
   case $state in *'annot connect to'*) [ -S /var/run/docker.sock ] || return 1 ;; esac
   if [ "$may_root" = yes ]; then via='sudo -n'; inspect $via "$1"; return; fi
   case $1:$state in docker:*[Nn]'o such '*) [ "$engines" = "$1" ] || return 1 ;; esac
-  emit 'Kneeds-root yes'
+  ! is_container_named "$1" || emit 'Kneeds-root yes'
   case ${1##*/} in podman*) state="${state##*
 }; whether root has one cannot be seen without sudo" ;; esac
   return 1

@@ -51,6 +51,7 @@ pub(crate) struct Report {
     pub(crate) also: Fact<Vec<String>>,
     /// A unit's environment or a container could not be read without root.
     pub(crate) was_denied: bool,
+    pub(crate) has_skipped_sudo: bool,
 }
 
 pub(crate) fn all_unknown(question: &Question, why: &str) -> Report {
@@ -215,6 +216,7 @@ fn read_items(
             None => Fact::unknown(why_unreported),
         },
         also: Fact::unknown(why_missing),
+        has_skipped_sudo: outer.one("sudo") == Some("unasked"),
         was_denied: !outer.all("needs-root").is_empty(),
     }
 }

@@ -223,3 +223,24 @@ fn variables_that_systemd_sets_itself_are_not_empty() {
     assert_eq!(command.stores, ["/var/lib/kwdb", "/home/kw/kw"]);
     assert_eq!(command.certs_dir.unwrap(), "${CREDENTIALS_DIRECTORY}");
 }
+
+#[test]
+fn a_denied_engine_calls_for_sudo_only_if_a_container_is_named() {
+    let mut host = ManagedHost::new("other-work");
+    host.question.may_root = crate::hosts::probe::MayRoot::Unasked;
+    host.scratch.file("home/bin/id", &shell_script("echo 1000"), 0o755);
+    host.fake_docker("echo 'permission denied' >&2; exit 1");
+    let needs_root =
+        |host: &ManagedHost| probe(&["sh"], &host.question, Path::new(&host.scratch.path("home"))).was_denied;
+    assert!(!needs_root(&host));
+
+    host.systemctl_prints(&[
+        "LoadState=loaded",
+        "ExecStart={ path=/bin/docker ; argv[]=docker start -a db ; }",
+    ]);
+    assert!(needs_root(&host));
+
+    host.systemctl_prints(&["LoadState=not-found"]);
+    host.question.owner = Owner::Container { engine: "docker".into(), name: "db".into() };
+    assert!(needs_root(&host));
+}
