@@ -218,8 +218,13 @@ pub(crate) fn run_checks(
 
     let mut context = Context::new(obs, details, request, policy, &change);
     context.mismatches = mismatches;
-    for check in due {
-        all.extend(run_check(check, &context));
+    let is_resolved = all.iter().all(|(finding, _)| finding.severity != Severity::Refuse);
+    for (finding, mut remedies) in due.flat_map(|check| run_check(check, &context)) {
+        // Without a mistyped host, the checks see another change than the caller wants.
+        if !is_resolved {
+            remedies.retain(|remedy| !remedy.rewrites_request());
+        }
+        all.push((finding, remedies));
     }
 
     if matches!(when, When::Plan | When::Start) {

@@ -73,3 +73,9 @@ impl Remedy {
         remedies
     }
 }
+
+impl Remedy {
+    pub(super) fn rewrites_request(&self) -> bool {
+        matches!(self, Self::Replace | Self::OneByOne | Self::ReplaceDead(_) | Self::ReplaceShort(_))
+    }
+}

@@ -116,3 +116,15 @@ async fn second_removal_is_told_to_resume_a_stopped_one_but_to_wait_for_a_runnin
     assert!(cures.iter().any(|cure| matches!(cure, Cure::Wait(_))), "{cures:?}");
     assert!(!cures.iter().any(|cure| matches!(cure, Cure::Recommission(_))), "{cures:?}");
 }
+
+#[tokio::test]
+async fn mistyped_host_is_not_cured_with_another_one() {
+    let world = World::started(3);
+    world.add_host(kwdb_scale::sim::SimHost::numbered(4));
+    let cluster = Cluster::simulated(&world);
+
+    let cures = cluster.plan(Change::replace(["n3"], ["n44"])).await.unwrap_err().cures();
+
+    assert!(cures.iter().all(|cure| matches!(cure, kwdb_scale::Cure::Person(_))), "{cures:?}");
+    assert!(cluster.plan(Change::replace(["n3"], ["n4"])).await.is_ok());
+}
