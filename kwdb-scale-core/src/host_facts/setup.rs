@@ -17,6 +17,8 @@ pub(crate) struct Setup {
     pub(crate) name: Option<String>,
     /// The IP addresses of the DNS name that the host is configured to advertise, as the machine resolves it.
     pub(crate) own_ips: Vec<IpAddr>,
+    /// The configured directory, even if it cannot be read.
+    pub(crate) certs_dir: Option<String>,
     pub(crate) logout: Logout,
     /// `true` if its `kwbase` says that it is our simulator.
     pub(crate) is_simulated: bool,

@@ -34,6 +34,37 @@ pub(super) struct HostDraft {
     ca_key: Option<String>,
     is_in_container: bool,
     surroundings: Surroundings,
+    knows_sudo: bool,
+    knows_owner: bool,
+}
+
+/// Gives a host that is down the `sudo` and the owner on which the others agree. It would otherwise keep those
+/// out of the defaults, which its replacement needs.
+pub(super) fn assume_like_the_others(drafts: &mut [HostDraft]) {
+    let uses_ssh = |draft: &HostDraft| draft.host.transport == Some(Transport::Ssh);
+    let with_sudo = drafts.iter().filter(|draft| draft.knows_sudo && uses_ssh(draft));
+    let sudo = unanimous(with_sudo.map(|draft| draft.host.sudo.clone())).flatten();
+    let with_owner = drafts.iter().filter(|draft| draft.knows_owner);
+    let owner = unanimous(with_owner.map(|draft| (draft.host.owner, draft.host.unit.clone())));
+
+    for draft in drafts {
+        if !draft.knows_sudo && uses_ssh(draft) && sudo.is_some() {
+            draft.host.sudo.clone_from(&sudo);
+            draft.notes.push("Its sudo is assumed to be that of the other hosts".to_owned());
+        }
+        if !draft.knows_owner
+            && let Some((Some(OwnerKind::Systemd), unit)) = &owner
+        {
+            draft.host.owner = Some(OwnerKind::Systemd);
+            draft.host.unit.clone_from(unit);
+            draft.notes.push("Its owner is assumed to be that of the other hosts".to_owned());
+        }
+    }
+}
+
+fn unanimous<T: PartialEq>(mut values: impl Iterator<Item = T>) -> Option<T> {
+    let first = values.next()?;
+    values.all(|value| value == first).then_some(first)
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -110,6 +141,8 @@ impl HostDraft {
             keeper = find_keeper(facts, process);
             draft.surroundings = facts.surroundings(process);
         }
+        draft.knows_sudo = facts.is_some();
+        draft.knows_owner = keeper.is_some() || command.is_some_and(StartCommand::is_in_background);
         if let Some(service) = &draft.surroundings.service {
             draft.notes.push(format!(
                 "The node runs in {service}, which a scale-in does not stop: {}",
@@ -153,6 +186,8 @@ impl HostDraft {
             notes: Vec::new(),
             ca_key: None,
             is_in_container: false,
+            knows_sudo: false,
+            knows_owner: false,
             surroundings: Surroundings::default(),
         }
     }

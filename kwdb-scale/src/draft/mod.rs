@@ -291,6 +291,7 @@ fn draft_hosts(
             None => left_out.push(node.id),
         }
     }
+    host::assume_like_the_others(&mut drafts);
     (drafts, left_out)
 }
 

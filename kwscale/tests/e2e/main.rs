@@ -191,6 +191,10 @@ const SYSTEMD: &[Entry] = &[
     both("systemd_recipe_restarts_every_node_in_turn", fleet::restart::recipe_restarts_every_node_in_turn),
     both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
     both("systemd_joined_but_unreachable", fleet::network::joined_but_unreachable),
+    both(
+        "systemd_cures_init_beside_a_dead_machine",
+        fleet::cures::init_beside_a_dead_machine_leads_to_its_repair,
+    ),
     both("systemd_outage", fleet::outage::report_says_what_each_host_shows),
     both("systemd_cures_clone", fleet::cures::clone_becomes_a_new_member),
     both("systemd_listen_address_without_a_host", fleet::network::listen_address_without_a_host),

@@ -1203,6 +1203,17 @@ static CATALOGUE: &[Check] = &[
         run: service::check_may_mount,
     },
     Check {
+        name: "host-root",
+        what: "the commands of a new host have the rights that its unit and its new certificates need",
+        source: "KWDB's installer gives both to other users",
+        severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: service::find_lack_of_root,
+    },
+    Check {
         name: "host-store-owner",
         what: "a node does not run as root on a store that another user owns",
         source: "its unit could not start it afterwards (observed)",

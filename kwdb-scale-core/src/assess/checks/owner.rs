@@ -1,7 +1,7 @@
 //! Checks on the owner of a node's process: the systemd unit or container through which it is started and
 //! stopped.
 
-use super::{Problem, means, subjects};
+use super::{Problem, means, service, subjects};
 use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
@@ -120,25 +120,32 @@ fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, Stri
 /// Returns a problem and its cure if the unit or container would start a node that differs from the
 /// configuration, or that would not join this cluster. The problem is worded to follow the name of the unit
 /// or container.
-fn start_mismatch(
-    cx: &Context<'_>,
-    facts: &HostFacts,
-    status: &OwnerState<'_>,
-) -> Option<(String, &'static str)> {
+fn start_mismatch(cx: &Context<'_>, facts: &HostFacts, status: &OwnerState<'_>) -> Option<(String, String)> {
     if facts.setup.needs_reload {
         return Some((
             "was changed on disk, and systemd still has the old version".to_owned(),
-            "run systemctl daemon-reload",
+            "run systemctl daemon-reload".to_owned(),
         ));
     }
     let Some(configured_node) = facts.machine.as_deref().and_then(|m| m.described.as_ref()) else {
         let what = "was not compared with the host's configuration".to_owned();
-        return Some((what, "inspect the host again"));
+        return Some((what, "inspect the host again".to_owned()));
     };
 
     let is_dead_end = |address: &Address| has_no_live_member(cx, address);
     let fault = StartLine::fault(status.starts, configured_node, facts.secure, cx.mode.known(), is_dead_end);
-    fault.or_else(|| status.starts?.address_fault(configured_node, &facts.setup))
+    let is_only_join =
+        |line: &StartLine| line.differs(configured_node, facts.secure, cx.mode.known()).is_none();
+    match fault {
+        Some((what, _)) if status.starts.is_some_and(is_only_join) => {
+            Some((what, service::join_cure(cx, facts)))
+        }
+        _ => {
+            let (what, cure) =
+                fault.or_else(|| status.starts?.address_fault(configured_node, &facts.setup))?;
+            Some((what, cure.to_owned()))
+        }
+    }
 }
 
 /// Returns the command of a new node's unit or container, unless it is refused, or will be written anew.

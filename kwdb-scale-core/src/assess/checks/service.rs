@@ -2,10 +2,11 @@
 //! afterwards.
 
 use super::Problem;
+use super::authority::creates_certificates;
 use super::subjects::{Joining, is_installed_by, joining_machines};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
-use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit};
+use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit, same_path};
 use crate::logout::Logout;
 use crate::observation::{HostMap, Node, Observation};
 use crate::topology::{Address, HostName, NodeClass};
@@ -161,6 +162,34 @@ pub(super) fn check_may_mount(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds new hosts whose unit or certificates need root, while their commands run as another user.
+pub(super) fn find_lack_of_root(cx: &Context<'_>) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for Joining { host, facts, machine, .. } in joining_machines(cx) {
+        let Some(user) = machine.user.known().filter(|user| *user != "root") else { continue };
+        // deploy.sh calls sudo itself.
+        if facts.script.is_some() {
+            continue;
+        }
+
+        let certificates = machine
+            .writable
+            .iter()
+            .find(|dir| facts.setup.certs_dir.as_ref().is_some_and(|path| same_path(path, &dir.directory)));
+        let unwritable = certificates.filter(|dir| dir.writable == Fact::Known(false));
+        let work = match (unwritable, &machine.owner) {
+            (Some(dir), _) if creates_certificates(cx) => format!("cannot write in {}", dir.directory),
+            (_, unit @ Owner::Systemd { .. }) if machine.sudo != Fact::Known(true) => {
+                format!("starts {unit} only if sudo allows that without a password")
+            }
+            _ => continue,
+        };
+        let problem = Problem::new(format!("commands on host {host} run as {user}, who {work}"));
+        found.push(problem.cure(format!("set sudo = true for host {host}")));
+    }
+    found
+}
+
 /// Finds new nodes that would run as root on a store that another user owns. That user could not use the
 /// files afterwards.
 pub(super) fn check_store_owner(cx: &Context<'_>) -> Vec<Problem> {
@@ -222,11 +251,40 @@ fn locate_stale_join_list(cx: &Context<'_>, member: &Node, after: &[&Address]) -
         return None;
     }
 
+    Some(locate_join_list(facts))
+}
+
+fn locate_join_list(facts: &HostFacts) -> String {
     let files = match facts.setup.join_files.as_slice() {
-        [] => facts.machine.as_deref()?.unit_name().to_owned(),
+        [] => facts.machine.as_deref().map_or(UNIT, |machine| machine.unit_name()).to_owned(),
         files => files.join(" and "),
     };
-    Some(format!("{files} on host {host}"))
+    format!("{files} on host {}", facts.host)
+}
+
+fn join_flag<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
+    let list = Vec::from_iter(addresses.into_iter().take(MAX_JOIN_ADDRESSES).map(Address::as_str));
+    format!("--join={}", list.join(","))
+}
+
+/// Returns the cure for a new node whose unit or container would not reach a member.
+pub(super) fn join_cure(cx: &Context<'_>, facts: &HostFacts) -> String {
+    let flag = join_flag(cx.staying.iter().filter_map(|node| node.address.known()));
+    let Some(machine) =
+        facts.machine.as_deref().filter(|machine| matches!(machine.owner, Owner::Systemd { .. }))
+    else {
+        return format!("create it again, with {flag}");
+    };
+
+    let mut cure =
+        format!("write {flag} in {}, and run systemctl daemon-reload there", locate_join_list(facts));
+    if machine.installed != Fact::Known(None) {
+        cure.push_str(
+            "; or, if deploy.sh has installed it, let that script do so, with method = \"deploy.sh\" as in \"Hosts of \
+             deploy.sh\" in docs/machines.md",
+        );
+    }
+    cure
 }
 
 /// Finds members whose `--join` names only nodes that leave or have left.
@@ -240,11 +298,9 @@ pub(super) fn check_join_lists(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    let list: Vec<&str> =
-        addresses_after.iter().take(MAX_JOIN_ADDRESSES).map(|address| address.as_str()).collect();
     vec![Problem::new("after the change, the --join of some members names no member").cure(format!(
-        "write --join={} in {}, and run systemctl daemon-reload there; no restart is needed",
-        list.join(","),
+        "write {} in {}, and run systemctl daemon-reload there; no restart is needed",
+        join_flag(addresses_after),
         places.join(", ")
     ))]
 }

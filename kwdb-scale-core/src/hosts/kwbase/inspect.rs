@@ -83,6 +83,9 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let listening =
         found.machine.ports.as_ref().map(|ports| addresses_in_use(listen_flags.probe_addresses(), ports));
     found.setup.listen_flags = Some(listen_flags);
+    if let Security::Certs { certs_dir } = &host.security {
+        found.setup.certs_dir = Some(certs_dir.clone());
+    }
 
     // There are two start commands: the configured one, and `found.command` of the unit or container.
     let configured = configured_command(host);

@@ -62,7 +62,11 @@ fn refuses_a_unit_whose_join_list_is_empty_or_has_only_its_own_node() {
     let new_host = address(NEW_HOST);
     let new_host = new_host.as_str();
 
-    assert_command_refused(&mut scene, start_line_joining(&[]), &["has no --join", "list live members"]);
+    assert_command_refused(
+        &mut scene,
+        start_line_joining(&[]),
+        &["has no --join", "write --join=10.0.0.1:26257,"],
+    );
     let only_itself = start_line_joining(&[new_host, "0.0.0.0:26257"]);
     assert_command_refused(&mut scene, only_itself, &["where no member is alive", new_host]);
 }

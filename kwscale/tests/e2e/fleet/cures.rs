@@ -96,3 +96,34 @@ pub(crate) fn unreached_member_gets_its_replicas(case: &Case) {
     fleet.await_members(&[1, 2, 3, 4]);
     assert!(!is_named());
 }
+
+/// db4 has the unit that `deploy.sh install` leaves, whose `--join` names only itself.
+pub(crate) fn init_beside_a_dead_machine_leads_to_its_repair(case: &Case) {
+    let Some(fleet) = with_spare_db4(case) else { return };
+    fleet.edit_unit_of_db4("s/--join[ =][0-9.:,]*/--join=10.77.5.14:26257/");
+    fleet.start(&["cut-power", "db3"]).end(case).exit(0);
+    case.until("db3 is dead", 90, || fleet.ops("kwscale status").stdout.contains(" dead "));
+    fleet.ops("rm cluster.toml; kwscale init --seed 10.77.5.12:26257 --certs certs").exit(0);
+
+    let repair = "replace 3 --with db4 --gone --certificates issue --no-await-balance";
+    let check = || fleet.ops(&format!("kwscale check {repair}"));
+    let table = check().exit(REFUSED).stderr.split_once("  [[host]]").unwrap().1.to_owned();
+    let keys = Vec::from_iter(table.lines().filter(|line| line.contains(" = "))).join("\n");
+    fleet.append_configuration(&format!("[[host]]\n{}", keys.replace("ADDRESS", "10.77.5.14")));
+
+    let refusal = check()
+        .exit(REFUSED)
+        .says(&["/etc/systemd/system/kaiwudb.service on host db4", "method = \"deploy.sh\""]);
+    let flag = refusal.excerpt("--join=10.77.5.11", "5.12:26257");
+    fleet.edit_unit_of_db4(&format!("s/--join=[0-9.:,]*/{flag}/"));
+
+    fleet.append_configuration("sudo = false");
+    fleet
+        .ops(&format!("kwscale check {repair} --verbose"))
+        .says(&["[host-root]", "cannot write in /etc/kaiwudb"]);
+    fleet.ops("sed -i '$d' cluster.toml").exit(0);
+
+    fleet.plan(repair);
+    fleet.ops("kwscale apply plan.json --yes").exit(0);
+    fleet.await_members(&[1, 2, 4]);
+}
