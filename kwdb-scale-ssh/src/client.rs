@@ -44,21 +44,21 @@ pub(crate) enum Loss {
 pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Config {
     let keys = check.algorithms();
     let certificates = if check.has_known_ca() { keys.clone() } else { Vec::new() };
-    client::Config {
-        preferred: Preferred {
-            kex: key_exchanges(),
-            key: Cow::Owned(keys),
-            host_key_certificates: Cow::Owned(certificates),
-            cipher: ciphers(aes_in_hardware()),
-            compression: Cow::Borrowed(&[russh::compression::NONE]),
-            // The other default lists of russh contain no CBC, SHA-1 or small groups.
-            ..Preferred::DEFAULT
-        },
-        nodelay: true,
-        keepalive_interval: Some(limits.keepalive),
-        keepalive_max: MAX_UNANSWERED_KEEPALIVES,
-        ..client::Config::default()
-    }
+
+    let mut config = client::Config::default();
+    config.preferred = Preferred {
+        kex: key_exchanges(),
+        key: Cow::Owned(keys),
+        host_key_certificates: Cow::Owned(certificates),
+        cipher: ciphers(aes_in_hardware()),
+        compression: Cow::Borrowed(&[russh::compression::NONE]),
+        // The other default lists of russh contain no CBC, SHA-1 or small groups.
+        ..Preferred::DEFAULT
+    };
+    config.nodelay = true;
+    config.keepalive_interval = Some(limits.keepalive);
+    config.keepalive_max = MAX_UNANSWERED_KEEPALIVES;
+    config
 }
 
 /// Returns the default key exchanges of russh, followed by those on NIST curves, which are all that some

@@ -16,7 +16,6 @@ use russh::keys::ssh_key::{self, Signature};
 use russh::keys::{Certificate, HashAlg, PrivateKey, PublicKey};
 use tokio::sync::Mutex;
 
-use super::ecdsa::parse_short_scalar_key;
 use crate::config::{KeyFile, KeySource};
 use crate::error::{SshFault, blocking, config_error, local_file_error};
 use crate::local;
@@ -77,9 +76,7 @@ fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey,
     }
 
     let passphrase = file.passphrase.as_ref().map(Secret::expose);
-    // russh rejects ECDSA keys whose scalar lacks its leading zeros, so those have a parser of their own.
     let key = russh::keys::decode_secret_key(text.expose(), passphrase)
-        .or_else(|e| parse_short_scalar_key(text.expose(), passphrase).ok_or(e))
         .map_err(|e| undecodable_key_error(&file, &text, e))?;
     Ok(DecryptedKey { key: Arc::new(key), text, file })
 }
@@ -154,7 +151,7 @@ fn parse_public_key(text: &str) -> Option<KeyData> {
 fn public_part_of_private_key(text: &str) -> Option<KeyData> {
     let key = PrivateKey::from_openssh(text).ok();
     let key = key.or_else(|| russh::keys::decode_secret_key(text, None).ok());
-    key.or_else(|| parse_short_scalar_key(text, None)).map(|key| key.public_key().key_data().clone())
+    key.map(|key| key.public_key().key_data().clone())
 }
 
 /// Signs with a private key, using the requested hash. russh itself would use SHA-1 for an RSA key with a

@@ -1,7 +1,6 @@
 //! Authentication: tries each configured login method that the server offers, in order.
 
 mod agent;
-mod ecdsa;
 pub(crate) mod keys;
 pub(crate) mod lockout;
 

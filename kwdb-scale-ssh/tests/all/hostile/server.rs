@@ -149,13 +149,12 @@ impl Server {
                     }
                     continue;
                 }
-                let config = server::Config {
-                    keys: vec![keys[number.min(keys.len() - 1)].clone()],
-                    methods: MethodSet::from(&host.methods[..]),
-                    auth_rejection_time: Duration::ZERO,
-                    window_size: host.window(),
-                    ..server::Config::default()
-                };
+
+                let mut config = server::Config::default();
+                config.keys = vec![keys[number.min(keys.len() - 1)].clone()];
+                config.methods = MethodSet::from(&host.methods[..]);
+                config.auth_rejection_time = Duration::ZERO;
+                config.window_size = host.window();
                 let host = host.clone();
                 running.spawn(async move {
                     if let Ok(session) = server::run_stream(Arc::new(config), stream, host).await {
