@@ -170,12 +170,28 @@ impl Evidence {
         }
 
         rules.journalled.clone_from(&self.fallback_seeds);
+        rules.journalled.extend(self.spares());
         for cluster in self.clusters() {
             if self.answer.as_ref() != Some(cluster) && !self.has_run_on_our_machines(cluster) {
                 rules.strangers.insert(cluster.clone(), self.all_members_of(cluster));
             }
         }
         rules
+    }
+
+    /// Returns the configured addresses that were no lasting members in our last operation, each with our
+    /// cluster. Such a host may have joined a cluster whose journals are elsewhere. A new cluster on our machines
+    /// is found through the other addresses.
+    fn spares(&self) -> Vec<(Address, ClusterId)> {
+        let mut ours = self.clusters();
+        ours.retain(|cluster| self.has_run_on_our_machines(cluster));
+        let Some(last) = self.journals.values().rfind(|plan| ours.contains(&plan.cluster)) else {
+            return Vec::new();
+        };
+
+        let cluster = self.answer.as_ref().unwrap_or(&last.cluster);
+        let spares = &self.hosts - &(&last.before & &last.after);
+        spares.into_iter().map(|spare| (spare, cluster.clone())).collect()
     }
 
     fn clusters(&self) -> BTreeSet<&ClusterId> {
@@ -269,6 +285,13 @@ mod tests {
 
         assert_eq!(evidence.choose_fallback_seeds(), Vec::from_iter(addresses("fgh")));
         assert_eq!(evidence.seed_rules().journalled.len(), 3);
+    }
+
+    #[test]
+    fn spare_counts_only_for_our_cluster_even_without_the_journals_of_the_other() {
+        let rules = evidence("abcdz", "abcdz", &["abcd", "abc"]).seed_rules();
+
+        assert_eq!(Addresses::from_iter(rules.journalled.into_keys()), addresses("dz"));
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub struct SeedRules {
     pub cluster_id: Option<ClusterId>,
     /// Without a clock, each seed is awaited before the next one is asked.
     pub clock: Option<Arc<dyn Clock>>,
-    /// The seeds that a journal has supplied. Each counts only for the cluster of that journal.
+    /// The seeds that a journal has supplied, or shows to be spares. Each counts only for that journal's cluster.
     pub journalled: BTreeMap<Address, ClusterId>,
     /// The members of clusters whose journals describe other machines than the configured ones.
     pub strangers: BTreeMap<ClusterId, BTreeSet<Address>>,
