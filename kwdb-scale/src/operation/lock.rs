@@ -136,7 +136,8 @@ impl Cluster {
     }
 
     /// Converts an error from taking the lock. Returns [`Error::Busy`] only if another operation holds it.
-    pub(super) fn lock_error(&self, error: PortError) -> Error {
+    #[doc(hidden)]
+    pub fn lock_error(&self, error: PortError) -> Error {
         let running = self.running_in_folder();
         if error.kind() != PortErrorKind::Denied {
             return Error::port("cannot take the operation lock", error);

@@ -14,7 +14,8 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     cluster.check_store().await?;
 
     let mut overview = Overview::read_all(global, args.journal.as_deref(), &cluster).await?;
-    overview.survey.history = without_other_clusters(ui, &cluster, overview.survey.history).await;
+    overview.survey.history =
+        without_other_clusters(ui, &cluster, overview.survey.history, args.id.as_deref()).await;
     overview.survey.warn_of_damage(ui);
     // The cluster's current state is needed only to suggest next commands, and the table suggests none.
     if args.id.is_some() || ui.json() {
@@ -27,9 +28,24 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     }
 }
 
-async fn without_other_clusters(ui: &Ui, cluster: &Cluster, history: History) -> History {
+/// The operations of other clusters are still named, and `wanted` can be the id of one.
+async fn without_other_clusters(
+    ui: &Ui,
+    cluster: &Cluster,
+    history: History,
+    wanted: Option<&str>,
+) -> History {
     let own = cluster.only_own(history.clone()).await;
     if own.operations().next().is_some() || history.operations().next().is_none() {
+        for other in history.operations().filter(|past| own.get(past.id()).is_none()) {
+            let is_wanted = wanted == Some(other.id());
+            if is_wanted || wanted.is_none() {
+                ui.say(format_args!("of cluster {}: {}", other.ledger().plan.cluster_id, other.id()));
+            }
+            if is_wanted {
+                return history.clone();
+            }
+        }
         return own;
     }
 

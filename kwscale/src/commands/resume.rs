@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use kwdb_scale::{Cluster, Cure, Error, History, Obstacle, Past, ResumeOptions};
+use kwdb_scale::{Cluster, Cure, History, Obstacle, Past, ResumeOptions};
 use kwdb_scale_core::execute::{Cancel, Ledger};
 use kwdb_scale_core::ports::Journal as _;
 use kwdb_scale_local::{FileJournal, FileLock};
@@ -54,7 +54,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     FileLock::in_dir(configured_journal_dir(&cluster))
         .must_be_free()
         .await
-        .map_err(|e| Failure::from(Error::Busy(e)))?;
+        .map_err(|e| cluster.lock_error(e))?;
 
     say_steps_done(ui, &survey, &past);
     check_until_and_undo(ui, &survey, &past, args)?;

@@ -90,7 +90,7 @@ impl<'a> Overview<'a> {
             Some(past) => format!("last operation: {}", self.text(past)),
             None if !self.is_known => "last operation: unknown".to_owned(),
             None if self.has_others => format!(
-                "no operation of this cluster is known in {}; if those there are its own, set its id in [cluster]",
+                "no operation of this cluster is known in {}; the history command lists those that are there",
                 self.survey.journals
             ),
             None => format!("no operation is recorded in {}", self.survey.journals),

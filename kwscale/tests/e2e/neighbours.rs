@@ -143,6 +143,8 @@ pub(crate) fn repair_runs_once_the_other_site_is_paused(case: &Case) {
     running.end(case).exit(STOPPED);
     south.run(&["apply", &repair, "--yes"]).exit(0);
 
+    south.run(&["history"]).exit(0).says(&["scale-in of n4", &format!("of cluster {}", north.id)]);
+
     let separate = format!("mkdir south && mv $(grep -l {} kwscale-journal/*.jsonl) south", south.id);
     case.paste(&format!("cd {} && {separate}", folder.path().display())).exit(0);
     south.edit(|text| text.replace("kwscale-journal", "south"));
