@@ -26,9 +26,15 @@ pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
 
 /// Parses a timestamp, or a local date with or without a time.
 pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
+    // A column of nanoseconds ends in 2262, and KWDB rejects a comparison with a later time.
+    let fits_every_table = |at: &Timestamp| i64::try_from(at.as_nanosecond()).is_ok();
+
+    let text = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
     let local = || local_zone().to_timestamp(text.parse().ok()?).ok();
-    text.parse().ok().or_else(local).ok_or_else(|| {
-        "expected a date such as 2027-01-02, '2027-01-02 03:00' or 2027-01-02T03:00Z".to_owned()
+    text.parse().ok().or_else(local).filter(fits_every_table).ok_or_else(|| {
+        "expected a date between 1678 and 2261, such as 2027-01-02, '2027-01-02 03:00' or 2027-01-02T03:00Z; \
+         leave the option out for no limit"
+            .to_owned()
     })
 }
 
@@ -85,6 +91,14 @@ fn read_zone_file(path: &Path) -> TimeZone {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn moment_takes_a_spaced_zone_but_no_time_that_a_table_rejects() {
+        for text in ["2027-01-02 18:00:00 +0800", "2027-01-02 10:00 UTC", "2027-01-02 05:00 -05"] {
+            assert_eq!(moment(text).unwrap().to_string(), "2027-01-02T10:00:00Z");
+        }
+        assert!(moment("2999-12-31").is_err());
+    }
 
     #[test]
     fn until_resolves_to_the_next_matching_local_time() {
