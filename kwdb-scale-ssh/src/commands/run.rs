@@ -151,6 +151,14 @@ impl Supervisor {
         self.link.lost_error(&self.what)
     }
 
+    fn late_output_error(&self) -> PortError {
+        let Self { what, deadline, .. } = self;
+        let text = format!(
+            "{what} has ended, but its output did not arrive within {deadline:?}; allow more time, or check the link"
+        );
+        PortError::new(PortErrorKind::Deadline, text)
+    }
+
     /// Reads a command's output to the end, and returns its result. Terminates it at the deadline or when the
     /// caller is gone, which is an error.
     async fn supervise(
@@ -162,10 +170,16 @@ impl Supervisor {
         match why {
             StopReason::Closed | StopReason::Refused => {}
             StopReason::Exited => {
-                let until = self.until.max(Instant::now() + PIPE_GRACE);
-                tokio::select! {
-                    _ = timeout_at(until, self.read_output_in_transit(&mut exchange)) => {}
-                    _ = caller_gone => {}
+                let until = self.until.max(Instant::now() + 2 * PIPE_GRACE);
+                let is_late = tokio::select! {
+                    read = timeout_at(until, self.read_output_in_transit(&mut exchange)) => read.is_err(),
+                    _ = caller_gone => false,
+                };
+                if is_late {
+                    return Err(self.late_output_error());
+                }
+                if self.link.is_lost() && exchange.out.is_incomplete() {
+                    return Err(self.lost_error());
                 }
             }
             StopReason::Deadline | StopReason::CallerGone => {

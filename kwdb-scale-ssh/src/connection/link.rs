@@ -45,6 +45,10 @@ impl Link {
         }
     }
 
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(self, Self::Ssh(connection) if connection.handle.is_closed())
+    }
+
     /// Stops new work from using the SSH connection. Running work continues.
     pub(crate) fn retire(&self) {
         if let Self::Ssh(connection) = self {

@@ -30,6 +30,9 @@ const REREAD_PAUSES_MS: [u64; 4] = [20, 180, 800, 1000];
 /// The time within which a range that was woken elects a leader.
 const LONGEST_ELECTION: Duration = Duration::from_secs(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
+/// The replies of all nodes share a link, which may carry only 60 kB a second. Each node has just answered a
+/// query, so this deadline need not detect silence.
+const TRANSFER_PER_RANGE: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Adds objections to stopping the nodes in `answer`, unless each of their ranges keeps a quorum of other
@@ -292,7 +295,8 @@ impl LagSurvey<'_> {
         };
 
         let control = &self.ports.control;
-        match control.raft_progress(address, ranges, CALL_DEADLINE).await {
+        let deadline = CALL_DEADLINE + TRANSFER_PER_RANGE.mul_f64(ranges.len() as f64);
+        match control.raft_progress(address, ranges, deadline).await {
             Ok(Some(reports)) => Ok(reports),
             Ok(None) => Err(ReadFailure::NoSource(match control.means() {
                 Some(Means::CommandLine { why, .. }) => why,

@@ -26,7 +26,7 @@ async fn relay_slowly(listener: TcpListener, port: u16) {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn output_that_arrives_long_after_the_exit_is_read_whole() {
+async fn output_that_arrives_long_after_the_exit_is_read_whole_or_is_an_error() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -39,7 +39,16 @@ async fn output_that_arrives_long_after_the_exit_is_read_whole() {
     std::fs::write(&file, keys.replace(&format!(":{}", sshd.port), &format!(":{port}"))).unwrap();
 
     let large = Command { output_cap: 8 << 20, ..command("head -c 3900000 /dev/zero") };
-    let output = transport(host).run(&n1(), &large.deadline(Duration::from_secs(600))).await.unwrap();
-
+    let transport = transport(host);
+    let output = transport.run(&n1(), &large.deadline(Duration::from_secs(600))).await.unwrap();
     assert_eq!((output.stdout.len(), output.truncated), (3_900_000, false));
+
+    // This fits into SSH's window, so the command exits at once. Two of them need 8 s on the link.
+    let hurried = Command { output_cap: 8 << 20, ..command("head -c 2000000 /dev/zero") }
+        .deadline(Duration::from_secs(3));
+    let host = n1();
+    let results = tokio::join!(transport.run(&host, &hurried), transport.run(&host, &hurried));
+    for output in [results.0, results.1].into_iter().flatten() {
+        assert_eq!(output.stdout.len(), 2_000_000);
+    }
 }
