@@ -220,8 +220,9 @@ pub(crate) fn run_checks(
     context.mismatches = mismatches;
     let is_resolved = all.iter().all(|(finding, _)| finding.severity != Severity::Refuse);
     for (finding, mut remedies) in due.flat_map(|check| run_check(check, &context)) {
-        // Without a mistyped host, the checks see another change than the caller wants.
-        if !is_resolved {
+        // Without a mistyped host, the checks see another change than the caller wants. And a single-replica
+        // cluster refuses every replacement.
+        if !is_resolved || context.single_replica() {
             remedies.retain(|remedy| !remedy.rewrites_request());
         }
         all.push((finding, remedies));

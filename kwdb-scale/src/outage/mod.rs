@@ -26,7 +26,7 @@ const HOST_DEADLINE: Duration = Duration::from_secs(15);
 pub struct Outage {
     /// The configured hosts, followed by the others on which a journal has given a node up.
     pub hosts: Vec<OutageHost>,
-    /// `true` if a journal is damaged, or if they cannot be listed.
+    /// `true` if no journal of this cluster was found, or if one is damaged.
     pub lacks_journals: bool,
 }
 
@@ -139,7 +139,9 @@ impl Cluster {
                     *host = OutageHost::new(host.host.take(), host.address.clone(), sighting);
                 }
             }
-            Outage { hosts, lacks_journals: history.damaged().next().is_some() }
+
+            let lacks_journals = own.operations().next().is_none() || own.damaged().next().is_some();
+            Outage { hosts, lacks_journals }
         })
     }
 

@@ -22,7 +22,10 @@ impl fmt::Display for Outage {
         }
 
         if self.lacks_journals {
-            writeln!(f, "not all journals can be read")?;
+            writeln!(
+                f,
+                "journals are missing or damaged; if nodes were ever removed, first check the history, and journal and id in [cluster]"
+            )?;
         }
         f.write_str(CAVEAT)
     }
@@ -62,7 +65,7 @@ fn line(host: &OutageHost, names: &str) -> String {
         }
         Sighting::OtherStore(_) => "; check its stores and its address in the configuration, and whether it is a clone".to_owned(),
         Sighting::OtherMachine => "; check its transport and ssh in the configuration, and then its disks".to_owned(),
-        Sighting::Unknown(why) => format!(": {why}"),
+        Sighting::Unknown(why) => format!(": {why}; check there whether its node runs, and that its store is intact"),
         _ => String::new(),
     };
     format!("{seen}: {names}{rest}")

@@ -75,6 +75,8 @@ pub(crate) fn single_replica_cluster_is_never_told_to_shrink(case: &Case) {
     let lab = case.lab(3, SPEED, &["--single-replica"]);
     let mut answers = vec![lab.kwscale(&["ok-to-stop", "n1"]), lab.kwscale(&["safe-to-wipe", "n2"])];
 
+    lab.kwscale(&["check", "scale-in", "n3"]).exit(REFUSED).says(&["move its store"]);
+
     lab.lab_command("kill", &["n2"]);
     case.until("n2 is dead", 60, || lab.kwscale(&["status"]).stdout.contains(" dead "));
     answers.push(lab.kwscale(&["status"]));
@@ -99,14 +101,12 @@ pub(crate) fn one_of_three_members_was_marked_by_hand(case: &Case) {
 
     case.paste(&mark).exit(0);
     lab.lab_command("kill", &["n3"]);
-    await_advice("start it on its store").says(&["recommission 3"]);
+    await_advice("start it on its store").says(&["kwscale recommission"]);
     lab.lab_command("restart", &["n3"]);
-    await_advice("cannot finish");
+    let change = await_advice("cannot finish").excerpt("replace 3", "HOST").replace("HOST", "n4");
     lab.kwscale(&["recommission", "3"]).exit(0);
     assert_eq!(lab.status().members(), [1, 2, 3]);
 
-    case.paste(&mark).exit(0);
-    let change = await_advice("cannot finish").excerpt("replace 3", "--take-over").replace("HOST", "n4");
     lab.lab_command("add", &[]);
     lab.change(&Vec::from_iter(change.split(' ')));
     assert_eq!(lab.status().members(), [1, 2, 4]);

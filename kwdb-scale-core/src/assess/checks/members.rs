@@ -227,7 +227,8 @@ pub(super) fn refuse_single_replica(cx: &Context<'_>) -> Vec<Problem> {
         Problem::new("Single-replica clusters do not currently support scale-in operations (KWDB page)")
             .evidence(list_start_modes(cx))
             .evidence(["the server refuses: node cannot be decommissioned in mpp mode".to_owned()])
-            .cure("keep its nodes; to run on fewer, restore a backup into a new, smaller cluster")
+            .cure("keep its nodes; to run on fewer, restore a backup into a new, smaller cluster; to change a machine, \
+                 move its store, as \"A single-replica cluster\" in docs/operations.md shows")
             .retry(Retry::Never),
     ]
 }
@@ -346,7 +347,7 @@ pub(super) fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new(message)
             .evidence(lines)
-            .cure(cure)
+            .cure(Adviser::of(cx.obs).removal(cure))
             .remedies(gone::too_few_members_remedy(cx))
             .retry(retry),
     ]
