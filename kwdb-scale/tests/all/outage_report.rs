@@ -17,7 +17,7 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
 
 async fn advice_after_n4_stops(world: &World, cluster: &Cluster) -> OutageAdvice {
     world.kill("n4");
-    cluster.outage().await.hosts[3].advice
+    cluster.outage().await.hosts.last().unwrap().advice
 }
 
 fn four_members_of_which_n4_is_dead() -> (World, Cluster) {
