@@ -177,7 +177,6 @@ impl<'a> Oracle<'a> {
 
         match check {
             "admin-role" => !self.spec.admin,
-            "members-routed" => false,
             "two-gateways" => {
                 let asked: BTreeSet<u32> = self.cluster.other_gateways.iter().copied().chain([1]).collect();
                 asked.into_iter().filter(|n| self.stays(*n)).count() < 2
@@ -267,6 +266,7 @@ const NOT_COVERED: &[&str] = &[
     "hosts-known",
     "cluster-readable",
     "gateways-agree",
+    "members-routed",
     "members-known",
     "members-described",
     "version-supported",
