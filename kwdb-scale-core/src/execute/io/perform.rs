@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
@@ -266,7 +267,7 @@ async fn inspect_hosts(ports: &Ports, look: &Look) -> BTreeMap<HostName, Fact<Ho
     let inspections = look.hosts.iter().map(|host| async move {
         let inspection = inspect_host(ports, look, host);
         let facts = if look.gone_hosts.contains(host) {
-            within(&*ports.clock, GONE_HOST_DEADLINE, "the inspection", inspection).await
+            read_within(&*ports.clock, GONE_HOST_DEADLINE, "the inspection", inspection).await
         } else {
             inspection.await
         };
@@ -292,7 +293,7 @@ async fn inspect_processes(ports: &Ports, look: &Look) -> BTreeMap<NodeId, Proce
     let inspections = look.processes.iter().map(|target| async move {
         let deadline = SignedDuration::try_from(target.deadline).unwrap_or(SignedDuration::MAX);
         let search = ports.lifecycle.process(target);
-        let state = within(&*ports.clock, deadline, "the search for the process", search).await;
+        let state = read_within(&*ports.clock, deadline, "the search for the process", search).await;
         (target.node, state.unwrap_or(ProcessState::Unknown))
     });
     join_all(inspections).await.into_iter().collect()
@@ -310,7 +311,8 @@ async fn inspect_certificates(ports: &Ports, look: &Look) -> BTreeMap<HostName, 
     let inspections = look.certificates.iter().map(|job| async move {
         let facts = match &ports.certificates {
             Some(port) => {
-                within(&*ports.clock, CERTIFICATES_DEADLINE, "the certificate check", port.look(job)).await
+                read_within(&*ports.clock, CERTIFICATES_DEADLINE, "the certificate check", port.look(job))
+                    .await
             }
             None => Err(no_issuer_error()),
         };
@@ -336,15 +338,19 @@ pub(super) fn fact_from<T>(result: Result<T, PortError>) -> Fact<T> {
     result.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known)
 }
 
-async fn within<T>(
+/// A slow link extends the deadline, so this is only for reads.
+async fn read_within<T>(
     clock: &dyn Clock,
     deadline: SignedDuration,
     what: &str,
     call: impl Future<Output = Result<T, PortError>>,
 ) -> Result<T, PortError> {
-    unless_silent_on(clock, deadline.unsigned_abs(), call).await.unwrap_or_else(|| {
-        Err(PortError::new(PortErrorKind::Deadline, format!("{what} did not finish within {deadline:#}")))
-    })
+    let result = unless_silent_on(clock, deadline.unsigned_abs(), call).await;
+    result.unwrap_or_else(|| Err(deadline_error(what, deadline)))
+}
+
+fn deadline_error(what: &str, deadline: SignedDuration) -> PortError {
+    PortError::new(PortErrorKind::Deadline, format!("{what} did not finish within {deadline:#}"))
 }
 
 fn no_issuer_error() -> PortError {
@@ -361,7 +367,7 @@ pub(super) async fn inspect_authority(
 ) -> Option<Result<AuthorityFacts, PortError>> {
     let reading = port.filter(|port| port.issues())?.authority(members);
     let facts = match clock {
-        Some(clock) => within(clock, CERTIFICATES_DEADLINE, "the certificate check", reading).await,
+        Some(clock) => read_within(clock, CERTIFICATES_DEADLINE, "the certificate check", reading).await,
         None => reading.await,
     };
     Some(facts)
@@ -395,7 +401,13 @@ pub(super) async fn perform_act(
     ledger: &Ledger,
     order: &Order,
 ) -> Result<ActResult, PortError> {
-    within(&*ports.clock, order.time_limit(), "the action", call_port(ports, ledger, order)).await
+    // The lock was extended by exactly this time, so a slow link gets no more.
+    let limit = order.time_limit();
+    let lock_ends = ports.clock.await_deadline(later(ports.clock.now(), limit));
+    match select(pin!(call_port(ports, ledger, order)), lock_ends).await {
+        Either::Left((result, _)) => result,
+        Either::Right(_) => Err(deadline_error("the action", limit)),
+    }
 }
 
 async fn call_port(ports: &Ports, ledger: &Ledger, order: &Order) -> Result<ActResult, PortError> {

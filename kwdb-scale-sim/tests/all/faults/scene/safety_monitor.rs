@@ -30,6 +30,17 @@ pub(super) struct SafetyMonitor {
     pub(super) stop_hangs: bool,
 }
 
+struct HangingCall<'a> {
+    monitor: &'a SafetyMonitor,
+    locked_until: jiff::Timestamp,
+}
+
+impl Drop for HangingCall<'_> {
+    fn drop(&mut self) {
+        self.monitor.require(self.monitor.world.now() <= self.locked_until, "a call has outlasted the lock");
+    }
+}
+
 impl SafetyMonitor {
     fn require(&self, ok: bool, what: impl Into<String>) {
         if !ok {
@@ -139,6 +150,12 @@ impl NodeLifecycle for SafetyMonitor {
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.check_stop_target("stop", node);
         if self.stop_hangs {
+            // The lock covers the deadline and 30 s more, whatever a slow link asks for.
+            kwdb_scale_core::ports::distance::allow(Duration::from_secs(30));
+            let _call = HangingCall {
+                monitor: self,
+                locked_until: self.world.now() + node.deadline + Duration::from_secs(30),
+            };
             std::future::pending::<()>().await;
         }
 
