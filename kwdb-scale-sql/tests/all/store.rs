@@ -24,8 +24,12 @@ fn record(seq: u64) -> JournalRecord {
 
 /// Waits until `holds` accepts the guard's count of expired leases, or the kind of its error.
 async fn wait_for_lapses(guard: &dyn LockGuard, holds: impl Fn(Result<u32, PortErrorKind>) -> bool) {
+    wait_until(|| holds(guard.lapses().map_err(|error| error.kind()))).await;
+}
+
+async fn wait_until(holds: impl Fn() -> bool) {
     let wait = async {
-        while !holds(guard.lapses().map_err(|error| error.kind())) {
+        while !holds() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
@@ -397,12 +401,7 @@ async fn after_a_password_change_logins_back_off_until_the_password_file_is_upda
 
 async fn wait_for_connections(server: &Postgres, count: &str) {
     let others = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'";
-    let wait = async {
-        while server.sql(others) != count {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
+    wait_until(|| server.sql(others) == count).await;
 }
 
 #[tokio::test]
@@ -422,7 +421,7 @@ async fn only_the_holder_of_a_lock_keeps_connections_and_works_on_a_full_server(
     assert!(error.kind().is_transient() && error.to_string().contains("too many clients"), "{error}");
 
     let journal = holder.open("1").await.unwrap();
-    let first = record(0);
+    let first = record(1);
     let more_calls_than_connections = tokio::try_join!(
         journal.append(&first),
         guard.extend(Duration::from_secs(60)),

@@ -39,8 +39,10 @@ async fn gone_node_stays_off_from_its_mark_until_a_new_node_has_its_host() {
         events.next().await.unwrap();
     }
     assert_eq!(advice_after_n4_stops(&world, &cluster).await, OutageAdvice::LeaveOff);
-    repair.wait().await.unwrap();
+    repair.stop().await.unwrap_err();
+    assert_eq!(advice_after_n4_stops(&world, &cluster).await, OutageAdvice::LeaveOff);
 
+    cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap().wait().await.unwrap();
     start(&cluster, Change::add(["n4"]).old_data(OldData::MoveAside)).await.wait().await.unwrap();
     assert_eq!(advice_after_n4_stops(&world, &cluster).await, OutageAdvice::Start);
 }
