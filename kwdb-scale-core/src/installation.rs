@@ -195,11 +195,15 @@ impl Installation {
 
     /// Returns the uncompressed size of the programs and the image.
     pub(crate) fn bytes_to_copy(&self) -> u64 {
-        let programs = self.paths.iter().map(|new| match new.kind {
+        self.program_bytes().saturating_add(self.image_bytes().unwrap_or(0))
+    }
+
+    fn program_bytes(&self) -> u64 {
+        let sizes = self.paths.iter().map(|new| match new.kind {
             PathKind::Program { bytes, .. } => bytes,
             _ => 0,
         });
-        programs.chain(self.image_bytes()).fold(0, u64::saturating_add)
+        sizes.fold(0, u64::saturating_add)
     }
 
     /// Returns the chunks of one [`InstallAction::Programs`].
@@ -263,9 +267,7 @@ impl Installation {
             lines.push(format!("user {}, without a login or sudo", self.user));
         }
 
-        // Each chunk has the size of its whole file, so count one chunk of each file.
-        let program_bytes: u64 = self.chunks().filter(Chunk::is_last).map(|chunk| chunk.bytes).sum();
-        let mebibytes = program_bytes.div_ceil(1 << 20);
+        let mebibytes = self.program_bytes().div_ceil(1 << 20);
         let groups = [
             (
                 format!("directories of {}", self.user),

@@ -1,4 +1,4 @@
-//! What a host shows of its node, while the cluster cannot be asked.
+//! Judges a node by its host alone, while the cluster cannot be asked.
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use crate::util::quote::quote;
 /// The storage engine writes this file. A start that fails earlier leaves only `logs`.
 const FILE_OF_EVERY_STORE: &str = "CURRENT";
 
-/// What was seen on a host.
+/// The state of a host's node and store, according to an inspection.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case", tag = "seen", content = "detail")]
 #[non_exhaustive]

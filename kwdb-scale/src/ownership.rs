@@ -22,7 +22,7 @@ pub(crate) enum Owner {
     Unknown,
 }
 
-/// What the configuration, the cluster and the journals have shown so far.
+/// The ids and addresses from the configuration, the cluster's answer, and the journals that were read so far.
 #[derive(Default)]
 pub(crate) struct Evidence {
     configured_id: Option<ClusterId>,
@@ -96,9 +96,8 @@ impl Evidence {
             return if own == cluster { Owner::This } else { Owner::Other };
         }
 
-        let mut candidates = self.clusters();
-        let has_journal = candidates.contains(cluster);
-        candidates.retain(|candidate| self.has_run_on_our_machines(candidate));
+        let has_journal = self.clusters().contains(cluster);
+        let candidates = self.clusters_on_our_machines();
         if candidates.contains(cluster) {
             return if candidates.len() == 1 { Owner::This } else { Owner::Unknown };
         }
@@ -183,8 +182,7 @@ impl Evidence {
     /// cluster. Such a host may have joined a cluster whose journals are elsewhere. A new cluster on our machines
     /// is found through the other addresses.
     fn spares(&self) -> Vec<(Address, ClusterId)> {
-        let mut ours = self.clusters();
-        ours.retain(|cluster| self.has_run_on_our_machines(cluster));
+        let ours = self.clusters_on_our_machines();
         let Some(last) = self.journals.values().rfind(|plan| ours.contains(&plan.cluster)) else {
             return Vec::new();
         };
@@ -196,6 +194,10 @@ impl Evidence {
 
     fn clusters(&self) -> BTreeSet<&ClusterId> {
         self.journals.values().map(|plan| &plan.cluster).collect()
+    }
+
+    fn clusters_on_our_machines(&self) -> BTreeSet<&ClusterId> {
+        self.clusters().into_iter().filter(|cluster| self.has_run_on_our_machines(cluster)).collect()
     }
 
     fn journals_of(&self, cluster: &ClusterId) -> impl Iterator<Item = &Summary> + Clone {

@@ -72,9 +72,7 @@ impl Remedy {
         }
         remedies
     }
-}
 
-impl Remedy {
     pub(super) fn rewrites_request(&self) -> bool {
         matches!(self, Self::Replace | Self::OneByOne | Self::ReplaceDead(_) | Self::ReplaceShort(_))
     }

@@ -14,7 +14,7 @@ use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
 use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD};
 use crate::request::{Certificates, Goal, Streams};
-use crate::topology::{Gateway, HostName, NodeClass, NodeId};
+use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId};
 use crate::warning::Warning;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -357,6 +357,12 @@ impl Ledger {
         let recommissioned = &self.withdrawn & &self.cleared_marks;
         let marked = self.marked.difference(&recommissioned);
         marked.filter(|node| !has_yielded || self.stopped.contains(node)).copied().collect()
+    }
+
+    /// Returns the RPC addresses at which this operation may have started a node.
+    #[doc(hidden)]
+    pub fn started_addresses(&self) -> impl Iterator<Item = &Address> {
+        self.started.iter().filter_map(|host| Some(&self.plan.request.inventory.hosts.get(host)?.address))
     }
 
     /// Returns the nodes that must never start on their stores again, because this operation has marked them

@@ -180,9 +180,9 @@ impl Database {
     /// Limits a call to [`DEADLINE`]. A time-out closes the idle connections, and makes `query_or_fail_fast`
     /// fail at once for a while.
     async fn with_deadline<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
-        let result = distance::unless_silent(DEADLINE, sleep, call).await.ok_or(());
-        *locked(&self.timed_out_at) = result.is_err().then(Instant::now);
-        result.map_err(|_| {
+        let result = distance::unless_silent(DEADLINE, sleep, call).await;
+        *locked(&self.timed_out_at) = result.is_none().then(Instant::now);
+        result.ok_or_else(|| {
             self.pool.clear();
             self.timeout_error()
         })

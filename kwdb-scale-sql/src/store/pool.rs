@@ -2,13 +2,14 @@
 //! of a lock keeps them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::database::locked;
 use crate::connection::Connection;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +24,7 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn take(&self) -> Option<Connection> {
-        self.idle().pop().map(|(connection, _)| connection)
+        locked(&self.idle).pop().map(|(connection, _)| connection)
     }
 
     pub(super) async fn take_when_returned(&self) -> Connection {
@@ -40,20 +41,20 @@ impl Pool {
         // A lock can be dropped outside the runtime.
         let Ok(runtime) = Handle::try_current() else { return };
         let end = Instant::now() + IDLE_TIMEOUT;
-        self.idle().push((connection, end));
+        locked(&self.idle).push((connection, end));
         self.returned.notify_waiters();
 
         let pool = Arc::downgrade(self);
         runtime.spawn(async move {
             sleep_until(end).await;
             if let Some(pool) = pool.upgrade().filter(|pool| !pool.holds_lock()) {
-                pool.idle().retain(|(_, own_end)| *own_end > end);
+                locked(&pool.idle).retain(|(_, own_end)| *own_end > end);
             }
         });
     }
 
     pub(super) fn clear(&self) {
-        self.idle().clear();
+        locked(&self.idle).clear();
     }
 
     pub(super) fn holds_lock(&self) -> bool {
@@ -62,14 +63,10 @@ impl Pool {
 
     pub(super) fn set_holds_lock(self: &Arc<Self>, holds_lock: bool) {
         // Their time begins anew, because the release of the lock needs one.
-        let kept = std::mem::take(&mut *self.idle());
+        let kept = std::mem::take(&mut *locked(&self.idle));
         for (connection, _) in kept {
             self.put(connection);
         }
         self.holds_lock.store(holds_lock, Ordering::Relaxed);
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<(Connection, Instant)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -101,10 +101,9 @@ impl History {
     /// Returns the cluster that has last had a node at each address, and so may have its store there.
     pub(crate) fn last_clusters(&self) -> BTreeMap<Address, ClusterId> {
         let mut clusters = BTreeMap::new();
-        for Ledger { plan, started, .. } in self.operations().map(Past::ledger) {
-            let started = started.iter().filter_map(|host| plan.request.inventory.hosts.get(host));
-            for address in members_before(plan).chain(started.map(|host| host.address.clone())) {
-                clusters.entry(address).or_insert_with(|| plan.cluster_id.clone());
+        for ledger in self.operations().map(Past::ledger) {
+            for address in members_before(&ledger.plan).chain(ledger.started_addresses().cloned()) {
+                clusters.entry(address).or_insert_with(|| ledger.plan.cluster_id.clone());
             }
         }
         clusters

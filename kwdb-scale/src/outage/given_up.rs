@@ -38,8 +38,7 @@ fn has_successor(old: &Leaving, removal: &Past, other: &Past) -> bool {
     let came_after_old = other.id() > removal.id() || ledger.plan.fingerprint.nodes.contains_key(&old.node);
 
     // A node is started only on an empty store, so the old one is no longer there.
-    let mut started = ledger.started.iter().filter_map(|host| ledger.plan.request.inventory.hosts.get(host));
-    let has_replaced = came_after_old && started.any(|host| host.address == old.address);
+    let has_replaced = came_after_old && ledger.started_addresses().any(|address| *address == old.address);
 
     has_replaced || nodes_at(&old.address, ledger).any(|(id, _)| id > old.node)
 }

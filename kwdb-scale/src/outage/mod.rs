@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 
 const HOST_DEADLINE: Duration = Duration::from_secs(15);
 
-/// What the hosts and the journals show of a cluster that does not answer. `Display` prints it for a person.
+/// The report on a cluster that does not answer. `Display` prints it for a person.
 ///
 /// **It cannot know what was done without these journals.** Somebody may have removed a node that it says to
 /// start, or recommissioned one that it says to leave off. So give it to a person, and start nothing by it.
@@ -38,23 +38,23 @@ pub struct OutageHost {
     pub host: Option<HostName>,
     /// The RPC address of its node.
     pub address: Address,
-    /// What was seen there.
+    /// The state of its node and its store.
     #[serde(flatten)]
     pub sighting: Sighting,
     /// Its node, if a journal of this cluster has stopped it or given it up as gone.
     pub given_up: Option<NodeId>,
-    /// What a person should do.
+    /// The next step for a person.
     pub advice: OutageAdvice,
     /// The command that starts its unit or container, if it has one.
     pub start_command: Option<String>,
 }
 
-/// What a person should do on a host. That is never to stop a node.
+/// The next step for a person on one host. It is never to stop a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum OutageAdvice {
-    /// Nothing, because its node runs.
+    /// Do nothing, because its node runs.
     LeaveRunning,
     /// Start its node.
     Start,

@@ -36,24 +36,22 @@ async fn without_other_clusters(
     wanted: Option<&str>,
 ) -> History {
     let own = cluster.only_own(history.clone()).await;
-    if own.operations().next().is_some() || history.operations().next().is_none() {
-        for other in history.operations().filter(|past| own.get(past.id()).is_none()) {
-            let is_wanted = wanted == Some(other.id());
-            if is_wanted || wanted.is_none() {
-                ui.say(format_args!("of cluster {}: {}", other.ledger().plan.cluster_id, other.id()));
-            }
-            if is_wanted {
-                return history.clone();
-            }
-        }
-        return own;
+    if own.operations().next().is_none() && history.operations().next().is_some() {
+        ui.say(
+            "warning: none of these operations is known to be this cluster's; give each cluster its id and its own \
+             journal directory in [cluster]",
+        );
+        return history;
     }
 
-    ui.say(
-        "warning: none of these operations is known to be this cluster's; give each cluster its id and its own \
-         journal directory in [cluster]",
-    );
-    history
+    let mut others = Vec::from_iter(history.operations().filter(|past| own.get(past.id()).is_none()));
+    others.retain(|past| wanted.is_none_or(|id| id == past.id()));
+    for other in &others {
+        ui.say(format_args!("of cluster {}: {}", other.ledger().plan.cluster_id, other.id()));
+    }
+
+    let wants_other = wanted.is_some() && !others.is_empty();
+    if wants_other { history } else { own }
 }
 
 /// Finds an operation by its number, or by a prefix of its id or of its plan's id. Numbers count from the

@@ -209,7 +209,7 @@ const SLOW: &[Entry] = &[
     sim_only(
         "neighbours_repair_once_the_other_is_paused",
         neighbours::repair_runs_once_the_other_site_is_paused,
-        "only its lab has a policy to delay",
+        "it relies on the simulator's rate of copies",
     ),
     sim_only(
         "neighbours_share_few_connections",

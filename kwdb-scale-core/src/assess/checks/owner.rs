@@ -134,18 +134,16 @@ fn start_mismatch(cx: &Context<'_>, facts: &HostFacts, status: &OwnerState<'_>) 
 
     let is_dead_end = |address: &Address| has_no_live_member(cx, address);
     let fault = StartLine::fault(status.starts, configured_node, facts.secure, cx.mode.known(), is_dead_end);
-    let is_only_join =
-        |line: &StartLine| line.differs(configured_node, facts.secure, cx.mode.known()).is_none();
-    match fault {
-        Some((what, _)) if status.starts.is_some_and(is_only_join) => {
-            Some((what, service::join_cure(cx, facts)))
-        }
-        _ => {
-            let (what, cure) =
-                fault.or_else(|| status.starts?.address_fault(configured_node, &facts.setup))?;
-            Some((what, cure.to_owned()))
-        }
-    }
+    let Some((what, cure)) = fault else {
+        let (what, cure) = status.starts?.address_fault(configured_node, &facts.setup)?;
+        return Some((what, cure.to_owned()));
+    };
+
+    let is_only_join = status
+        .starts
+        .is_some_and(|line| line.differs(configured_node, facts.secure, cx.mode.known()).is_none());
+    let cure = if is_only_join { service::join_cure(cx, facts) } else { cure.to_owned() };
+    Some((what, cure))
 }
 
 /// Returns the command of a new node's unit or container, unless it is refused, or will be written anew.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::SignedDuration;
 
-use super::{Counter, Skip};
+use super::{Counter, Skip, are_all_equal};
 use crate::comparison::Counts;
 use crate::rows::Query;
 use crate::topology::{NodeId, RangeId};
@@ -37,8 +37,8 @@ impl Batches {
     }
 
     pub(super) fn differing(&self) -> Vec<RangeId> {
-        let differs = |counts: &Counts| counts.values().min() != counts.values().max();
-        self.ahead.iter().filter(|(_, counts)| counts.iter().any(differs)).map(|(range, _)| *range).collect()
+        let differing = self.ahead.iter().filter(|(_, counts)| !counts.iter().all(are_all_equal));
+        differing.map(|(range, _)| *range).collect()
     }
 }
 

@@ -262,8 +262,7 @@ impl<'a> Counter<'a> {
         let nodes = self.choose_nodes(&range)?;
 
         let first = self.count(id, &nodes).await?;
-        let are_all_equal = first.values().min() == first.values().max();
-        if are_all_equal {
+        if are_all_equal(&first) {
             return Ok(Standing::Equal);
         }
 
@@ -449,6 +448,10 @@ async fn observe_replicas(ports: &Ports, gateway: &Address) -> Observation {
         replies.push(fetch_reply(&*ports.facts, gateway, query).await);
     }
     Observation::build(gateway, &replies, BTreeMap::new())
+}
+
+fn are_all_equal(counts: &Counts) -> bool {
+    counts.values().min() == counts.values().max()
 }
 
 /// Awaits `work` until a deadline. Does not begin it if that has passed.

@@ -18,9 +18,7 @@ pub(in crate::execute) fn watch(ctx: &mut Ctx<'_>) {
         let Fact::Known(started_at) = node.started_at else { continue };
         let ledger = &ctx.state.ledger;
         let has_joined = ledger.joined.values().any(|joined| *joined == node.id);
-        let mut hosts =
-            ledger.started.iter().filter_map(|host| ledger.plan.request.inventory.hosts.get(host));
-        let is_started = hosts.any(|host| node.address.known() == Some(&host.address));
+        let is_started = ledger.started_addresses().any(|address| node.address.known() == Some(address));
         if !(has_joined || is_started && !ledger.plan.known_ids.contains(&node.id)) {
             continue;
         }
