@@ -296,7 +296,13 @@ fn norths_members_do_not_stand_in_for_souths(south: &TestLab<'_>) {
         south.lab_command("kill", &[host]);
     }
 
-    for command in [&["status"][..], &["pause", "--yes"], &["check", "scale-in", "3"]] {
+    for command in [&["status"][..], &["check", "scale-in", "3"]] {
         south.kwscale(command).exit(REFUSED).says(&["cannot be read"]);
     }
+
+    // The configured id shows whose store it is, even while no node answers.
+    south
+        .kwscale(&["pause", "--yes"])
+        .exit(REFUSED)
+        .says(&["the store's name belongs to cluster", "choose another name"]);
 }
