@@ -113,12 +113,9 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
     }
 }
 
-/// The times of the polls decide when `Pace::Tail` notices that the moves have slowed down, so single runs
-/// differ by a factor of almost four. The forecast must fit the median.
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_fits_two_nodes_removed_together() {
-    let mut runs = Vec::new();
     for seed in 1..=15 {
         let config = Config { seed, ..Config::default() };
         let world = settled_world(config, Size { nodes: 6, ranges: 600, bytes_per_range: MIB });
@@ -126,12 +123,9 @@ async fn forecast_fits_two_nodes_removed_together() {
 
         let forecast = forecast(&observation, &plan, NO_MEASUREMENTS);
         let (took, _) = run_and_measure(&world, plan).await;
-        runs.push((forecast_seconds(&forecast), took));
-    }
 
-    runs.sort_by(|(_, one), (_, other)| one.total_cmp(other));
-    let (predicted, took) = runs[runs.len() / 2];
-    assert_within_factor_of_two(predicted, took, "the median run of two of six");
+        assert_within_factor_of_two(forecast_seconds(&forecast), took, &format!("seed {seed}"));
+    }
 }
 
 async fn remove_node_6_slower_than_forecast(world: &World) -> Former {

@@ -102,7 +102,16 @@ impl DrainWatch {
         while self.history.front().is_some_and(|(t, _)| at.duration_since(*t) > RATE_WINDOW) {
             self.history.pop_front();
         }
-        self.best = self.best.max(self.recent_rate(at).unwrap_or(0.0));
+        let rate = self.recent_rate(at).unwrap_or_else(|| self.least_rate_of_first_window());
+        self.best = self.best.max(rate);
+    }
+
+    /// Ranges may drop their surplus replicas between the first counts, which then follow each other closely.
+    /// Whether a later window reaches back to those depends on the times of the polls.
+    fn least_rate_of_first_window(&self) -> f64 {
+        let left_at_start = self.history.front().map_or(0, |(_, left)| *left);
+        let moved = left_at_start.saturating_sub(self.left());
+        moved as f64 / FADING_WINDOW.as_secs_f64() * 60.0
     }
 
     /// Returns the replicas moved per minute over the last [`FADING_WINDOW`], or `None` if the history is
@@ -329,6 +338,20 @@ mod tests {
             watch.is_fading(at_second(*second))
         });
         assert_eq!(fading_since, Some(moves_stop_at + 6));
+    }
+
+    #[test]
+    fn burst_at_the_start_counts_for_the_peak_whenever_the_polls_come() {
+        for poll_interval in 1..=5 {
+            let mut watch = DrainWatch::default();
+            watch.record_count(at_second(0), 680);
+
+            for second in (1..=20).step_by(poll_interval) {
+                watch.record_count(at_second(second), 620 - 2 * second.unsigned_abs());
+            }
+
+            assert!(watch.is_fading(at_second(20)), "with a poll every {poll_interval} s");
+        }
     }
 
     /// The rate of moves is measured over 10 s (`FADING_WINDOW`). Moves that never begin get twice that time.
