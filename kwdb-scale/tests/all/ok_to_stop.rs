@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::core::ports::{DecommissionControl, FactSource, PortError, PortErrorKind, Ports};
+use futures_util::FutureExt as _;
+use kwdb_scale::core::ports::{
+    DecommissionControl, FactSource, MockDecommissionControl, PortError, PortErrorKind, Ports,
+};
 use kwdb_scale::core::rows::{self, Query, RangeKind, Rows};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Call, Config, Fault, Faulty, SimHost, Which, World};
@@ -338,4 +341,25 @@ async fn yes_counts_as_proven_if_the_query_for_a_vacuum_is_unsupported() {
 
     let with_proof = StopRequest::new(["n2"]).require_proof();
     assert!(cluster.ok_to_stop(with_proof).await.unwrap().is_yes());
+}
+
+#[tokio::test]
+async fn states_of_many_ranges_get_the_time_that_a_slow_link_needs() {
+    // Three nodes share 60 kB a second, and the state of a range has about 1 kB.
+    const TRANSFER_OF_ONE_STATE: Duration = Duration::from_millis(50);
+    let world = Layout { members: 3, kind: RangeKind::Relational, ranges: 300, range_mib: 1 }.settled();
+
+    let nearby = world.control();
+    let mut distant = MockDecommissionControl::new();
+    distant.expect_raft_progress().returning(move |node, ranges, deadline| {
+        if deadline < TRANSFER_OF_ONE_STATE.mul_f64(ranges.len() as f64) {
+            return Err(PortError::new(PortErrorKind::Deadline, "the reply is still in transit"));
+        }
+        nearby.raft_progress(node, ranges, deadline).now_or_never().unwrap()
+    });
+
+    let answer = ask_to_stop_n2_through(&world, distant).await;
+
+    assert!(answer.is_yes(), "{answer}");
+    assert_eq!(answer.untested(), []);
 }
