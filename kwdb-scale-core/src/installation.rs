@@ -267,7 +267,6 @@ impl Installation {
             lines.push(format!("user {}, without a login or sudo", self.user));
         }
 
-        let mebibytes = self.program_bytes().div_ceil(1 << 20);
         let groups = [
             (
                 format!("directories of {}", self.user),
@@ -275,7 +274,7 @@ impl Installation {
             ),
             ("directories".to_owned(), self.paths_where(|kind| *kind == PathKind::Directory)),
             (
-                format!("programs ({mebibytes} MiB)"),
+                format!("programs ({})", crate::words::size(self.program_bytes())),
                 self.paths_where(|kind| matches!(kind, PathKind::Program { .. })),
             ),
             ("links".to_owned(), self.paths_where(|kind| matches!(kind, PathKind::Link { .. }))),
