@@ -522,6 +522,27 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
     }
 }
 
+async fn time_of_scale_in_if_the_first_status_takes(login: Duration) -> Duration {
+    let world = settled_members(4);
+    let control = Faulty::new(&world, Arc::new(world.control()));
+    let control = Arc::new(control.with(Call::Status, Which::Nth(1), Fault::Delay(login)));
+    let cluster = connect(&world, move |ports| Ports { control: control.clone(), ..ports }).await;
+
+    let began = world.now();
+    assert_finishes(start(&cluster, Change::remove(["n4"])).await).await;
+    world.now().duration_since(began).unsigned_abs()
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_login_does_not_lengthen_the_pause_between_confirmations() {
+    let login = seconds(8);
+
+    let nearby = time_of_scale_in_if_the_first_status_takes(Duration::ZERO).await;
+    let distant = time_of_scale_in_if_the_first_status_takes(login).await;
+
+    assert!(nearby < distant && distant < nearby + 2 * login, "{distant:?}, but {nearby:?} nearby");
+}
+
 #[tokio::test(start_paused = true)]
 async fn slow_link_does_not_starve_a_scale_in() {
     let world = settled_members(4);

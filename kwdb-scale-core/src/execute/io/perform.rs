@@ -162,11 +162,13 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     looked.means = ports.control.means();
     looked.owned = ports.lifecycle.owned();
 
-    // For a decommission status, KWDB also reads the list of all ranges, so that time counts as a scan.
+    // For a decommission status, KWDB also reads the list of all ranges, so that time counts as a scan. This
+    // poll's count has just read the same list. Any time beyond that is for logging in, and is no load.
     let began = ports.clock.now();
     looked.statuses = read_statuses(ports, look, &looked.replies).await;
     if looked.statuses.iter().all(|(_, statuses)| statuses.is_ok()) {
-        looked.scan_took += cost(&[ports.clock.now().duration_since(began)]);
+        let status_took: SignedDuration = cost(&[ports.clock.now().duration_since(began)]);
+        looked.scan_took += status_took.min(looked.scan_took);
     }
 
     looked.hosts = inspect_hosts(ports, look).await;
