@@ -106,8 +106,8 @@ impl DrainWatch {
         self.best = self.best.max(rate);
     }
 
-    /// Ranges may drop their surplus replicas between the first counts, which then follow each other closely.
-    /// Whether a later window reaches back to those depends on the times of the polls.
+    /// Ranges may drop their surplus replicas in the first second. The first complete window can begin after
+    /// that burst, so the peak rate would miss it.
     fn least_rate_of_first_window(&self) -> f64 {
         let left_at_start = self.history.front().map_or(0, |(_, left)| *left);
         let moved = left_at_start.saturating_sub(self.left());
