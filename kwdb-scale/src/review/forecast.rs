@@ -16,8 +16,8 @@ use crate::cluster::Cluster;
 /// Number of recent journals that are searched for earlier removals.
 const RECENT_JOURNALS: usize = 20;
 const MEASURING_DEADLINE: SignedDuration = SignedDuration::from_secs(15);
-/// If the servers' clock differs from ours by more than this, its speed is measured.
-const LARGEST_CLOCK_OFFSET: SignedDuration = SignedDuration::from_secs(10);
+/// If the servers' clock is ahead of ours by more than this, its speed is measured.
+const LARGEST_CLOCK_LEAD: SignedDuration = SignedDuration::from_secs(10);
 /// The interval between the two readings that measure the speed of the servers' clock.
 const CLOCK_SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_millis(300);
 
@@ -68,7 +68,8 @@ impl Cluster {
         let ports = self.ports();
         let clock = &ports.clock;
         let Fact::Known(server_time) = &observation.server_time else { return 1.0 };
-        if clock.now().duration_since(*server_time).abs() <= LARGEST_CLOCK_OFFSET {
+        // A time behind ours only shows that the review has been slow.
+        if server_time.duration_since(clock.now()) <= LARGEST_CLOCK_LEAD {
             return 1.0;
         }
 

@@ -1,13 +1,17 @@
 //! `Cluster::review`, and `Error::reason`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kwdb_scale::core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, Ports};
+use kwdb_scale::core::ports::{
+    FactSource, Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, Ports,
+};
+use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{
-    Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, ResumeOptions, ReviewRequest, async_trait,
+    Address, Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, ResumeOptions, ReviewRequest,
+    async_trait,
 };
 use kwdb_scale_sim::memory::MemStore;
 
@@ -88,6 +92,50 @@ async fn patient_review_of_a_repair_waits_while_the_dead_node_still_counts_as_li
     let _review = cluster.review(repair.on_wait(|_| waits += 1)).await.unwrap();
 
     assert!(waits > 0, "the review must wait until the liveness of n2 has expired");
+}
+
+/// Delays each answer on its way back, and every second one for longer, as a lost packet does.
+#[derive(Debug)]
+struct LossyLink {
+    world: World,
+    queries: Mutex<Vec<Query>>,
+}
+
+#[async_trait]
+impl FactSource for LossyLink {
+    fn seeds(&self) -> Vec<Address> {
+        self.world.facts().seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        let answer = self.world.facts().fetch(gateway, query).await;
+
+        let mut queries = self.queries.lock().unwrap();
+        queries.push(query.clone());
+        let is_lost = queries.len().is_multiple_of(2);
+        self.world.advance(Duration::from_secs(if is_lost { 4 } else { 1 }));
+        answer
+    }
+}
+
+async fn connect_over_lossy_link(world: &World) -> (Cluster, Arc<LossyLink>) {
+    let link = Arc::new(LossyLink { world: world.clone(), queries: Mutex::default() });
+    let facts = link.clone();
+    let builder =
+        ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+    (builder.build().await.unwrap(), link)
+}
+
+#[tokio::test]
+async fn lost_packets_do_not_change_the_forecast() {
+    let world = World::started(4);
+    world.advance(Duration::from_secs(900));
+    let (distant, _) = connect_over_lossy_link(&world).await;
+
+    let nearby = Cluster::simulated(&world).review(Change::remove(["n4"])).await.unwrap();
+    let distant = distant.review(Change::remove(["n4"])).await.unwrap();
+
+    assert_eq!(distant.forecast.unwrap().duration, nearby.forecast.unwrap().duration);
 }
 
 #[tokio::test]
