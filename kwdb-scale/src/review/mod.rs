@@ -154,7 +154,7 @@ impl Cluster {
                 && !plan.is_empty()
             {
                 review.forecast = Some(self.estimate_cost(&review.observation, plan).await);
-                if plan.marks_dead_nodes() {
+                if plan.marks_dead_nodes() && self.has_unfinished_operations().await {
                     // Observe again, because the review's observation assumes that these operations are
                     // already undone.
                     review.gives_way = self.operations_blocking_repair(&self.observe().await?).await;
@@ -164,6 +164,10 @@ impl Cluster {
             review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
             Ok(review)
         })
+    }
+
+    async fn has_unfinished_operations(&self) -> bool {
+        self.read_recent_history().await.is_ok_and(|history| !history.unfinished().is_empty())
     }
 
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {

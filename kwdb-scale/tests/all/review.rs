@@ -139,6 +139,21 @@ async fn lost_packets_do_not_change_the_forecast() {
 }
 
 #[tokio::test]
+async fn review_of_a_repair_observes_only_once_if_no_operation_is_unfinished() {
+    let world = World::started(4);
+    world.advance(Duration::from_secs(900));
+    world.cluster().kill_node(&SimHost::numbered(4).address);
+    world.advance(Duration::from_secs(60));
+    let (cluster, link) = connect_over_lossy_link(&world).await;
+
+    let review = cluster.review(Change::remove(["n4"]).gone()).await.unwrap();
+
+    assert!(review.plan.is_some(), "{:#?}", review.findings());
+    let queries = link.queries.lock().unwrap();
+    assert_eq!(queries.iter().filter(|query| **query == Query::Ranges).count(), 1);
+}
+
+#[tokio::test]
 async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
