@@ -151,6 +151,9 @@ fn operation_ends_and_n5_is_a_member_again(case: &Case, lab: &TestLab<'_>, runni
 fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>) {
     let running = start_emptying_n5(case, lab);
 
+    // On a slow machine, the operation would otherwise stop the node before these commands have ended.
+    running.signal(Signal::STOP);
+
     // While the operation runs, `recommission` and another `apply` are refused.
     lab.kwscale(&["recommission", "5"]).exit(REFUSED).says(&["another operation"]);
     let out =
@@ -158,6 +161,7 @@ fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
 
     running.signal(Signal::TERM);
+    running.signal(Signal::CONT);
     running.end(case).exit(STOPPED).says(&["kwscale recommission"]);
     lab.kwscale(&["recommission", "5"]).exit(0);
     let status = lab.status();
