@@ -166,6 +166,12 @@ impl FactSource for SimFacts {
         self.world.advance(QUERY_DURATION);
         self.world.cluster().apply_side_effects_of(query);
 
+        let counting = self.world.cluster().time_to_count(query);
+        if counting > STATEMENT_TIMEOUT {
+            return Err(self.world.time_out(gateway, STATEMENT_TIMEOUT).await);
+        }
+        self.world.wait_for_answer(self.world.now() + counting).await;
+
         let answer = self.world.cluster().rows(gateway, query);
         finish_statement(&self.world, gateway, answer).await
     }

@@ -233,7 +233,7 @@ impl Cluster {
             self.parsed_settings.snapshot_rate as f64 / self.default_snapshot_rate()
         };
         let rate = (self.config.timings.snapshot_bytes_per_second as f64 * factor).max(1.0);
-        nanos(Duration::from_secs_f64(self.sent_bytes(range) as f64 / rate))
+        nanos(Duration::from_secs_f64(self.sent_bytes(range) as f64 / rate)) + self.fixed_copy_time(range)
     }
 
     /// Returns the release's default snapshot rate, in bytes per second.

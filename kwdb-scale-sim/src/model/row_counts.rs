@@ -33,6 +33,17 @@ impl Cluster {
         }
     }
 
+    /// Empties a node's replica of one time-series range. Returns `false` if it has no such replica.
+    pub fn lose_rows_of_range(&mut self, node: NodeId, range: RangeId) -> bool {
+        let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
+        let mut series = self.ranges.iter_mut().filter(|range| range.kind == RangeKind::TimeSeries);
+        let Some(range) = series.find(|other| other.id == range.0) else { return false };
+        let Some(store) = range.voters.iter().find(|store| stores.contains(store)) else { return false };
+
+        range.lacking_rows.insert(*store);
+        true
+    }
+
     /// Runs the `INSERT` of a rewrite through `gateway`. Each range is read from one replica, and if that has
     /// the rows, all replicas have them afterwards. KWDB needs about three times as many rounds, because its
     /// second scan must also read a replica that lacks them.
@@ -128,13 +139,18 @@ impl Cluster {
         rows
     }
 
+    /// Range ids count from 1, and indices from 0.
+    pub(super) fn range_by_id(&self, id: RangeId) -> Option<&Range> {
+        self.ranges.get(usize::try_from(id.0).ok()?.checked_sub(1)?)
+    }
+
     /// Answers `get_range_count` for each node.
     pub(super) fn row_counts(&self, id: RangeId, nodes: &[NodeId]) -> Result<Vec<RowCountRow>, QueryError> {
         if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 0, 1)) {
             return Err(QueryError::NoSuchFunction);
         }
 
-        let range = self.ranges.iter().find(|range| range.id == id.0 && range.kind == RangeKind::TimeSeries);
+        let range = self.range_by_id(id).filter(|range| range.kind == RangeKind::TimeSeries);
         let range = range.ok_or(QueryError::NoReplica)?;
         nodes.iter().map(|node| Ok(RowCountRow::new(*node, self.count_rows(range, *node)?))).collect()
     }

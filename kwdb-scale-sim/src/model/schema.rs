@@ -110,6 +110,8 @@ impl Cluster {
             partitions: spec.partitions.clone(),
             hash_points: spec.hash_points,
             dropped_after: None,
+            count_time: 0,
+            copy_time: 0,
         });
 
         self.add_table_ranges(self.tables.len() - 1, id, &spec);
@@ -276,6 +278,8 @@ impl Cluster {
                 partitions: Vec::new(),
                 hash_points: false,
                 dropped_after: None,
+                count_time: 0,
+                copy_time: 0,
             });
         }
         self.add_range(range, Placement::only_on(store));

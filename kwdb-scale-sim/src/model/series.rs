@@ -1,19 +1,21 @@
 //! The blocks in which the time-series engine stores and sends rows.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
-use kwdb_scale_core::rows::{BlocksRow, RangeKind};
+use kwdb_scale_core::rows::{BlocksRow, Query, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StoreId};
 use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
 use super::state::{Member, OldFiles, Range};
+use super::time::{Nanos, nanos};
 use super::types::QueryError;
 
 impl Cluster {
     /// Lists a `VACUUM TS DATABASES` among the running statements for this long. It changes no data.
-    pub fn run_vacuum(&mut self, length: std::time::Duration) {
-        self.vacuum_until = self.now + super::time::nanos(length);
+    pub fn run_vacuum(&mut self, length: Duration) {
+        self.vacuum_until = self.now + nanos(length);
     }
 
     /// Sets how many times smaller time-series blocks are than the size that their ranges report. The default
@@ -22,12 +24,50 @@ impl Cluster {
         self.series_compression = ratio.get();
     }
 
+    /// Sets the time for counting the rows of one replica of a time-series table, and the time that a copy of
+    /// one of its ranges takes besides that for its bytes. Both are zero by default.
+    ///
+    /// KWDB visits each device in each partition of the database, so an old table takes seconds to count and
+    /// minutes to copy, however few bytes it has (ts_iterator_v2_impl.cpp). Only the in-memory ports spend the
+    /// time of a count.
+    ///
+    /// # Errors
+    /// Fails if there is no such table.
+    pub fn set_series_costs(
+        &mut self,
+        database: &str,
+        table: &str,
+        count: Duration,
+        copy: Duration,
+    ) -> Result<(), QueryError> {
+        let table = self.find_table(database, table).and_then(|table| self.tables.get_mut(table));
+        let table = table.ok_or(QueryError::NoSuchTable)?;
+        table.count_time = nanos(count);
+        table.copy_time = nanos(copy);
+        Ok(())
+    }
+
+    /// Returns the time that a query spends on counting rows. It counts one replica after another.
+    pub(crate) fn time_to_count(&self, query: &Query) -> Duration {
+        let ranges = match query {
+            Query::RowCounts { range, nodes } => vec![*range; nodes.len()],
+            Query::RowCountsOf(replicas) => replicas.iter().map(|(range, _)| *range).collect(),
+            _ => Vec::new(),
+        };
+        let tables = ranges.into_iter().filter_map(|id| self.tables.get(self.range_by_id(id)?.table?));
+        Duration::from_nanos(tables.map(|table| table.count_time).sum())
+    }
+
+    pub(super) fn fixed_copy_time(&self, range: &Range) -> Nanos {
+        range.table.and_then(|table| self.tables.get(table)).map_or(0, |table| table.copy_time)
+    }
+
     /// Lets a store keep the files of each time-series range that leaves it from now on, for this long.
     ///
     /// A real node keeps them for between one and 11 days, so its disk stays full after a scale-out. By
     /// default, the simulator frees their space at once.
-    pub fn keep_series_files(&mut self, time: std::time::Duration) {
-        self.series_files_kept_for = super::time::nanos(time);
+    pub fn keep_series_files(&mut self, time: Duration) {
+        self.series_files_kept_for = nanos(time);
     }
 
     /// Returns the files that stay on a store if the range leaves it now.

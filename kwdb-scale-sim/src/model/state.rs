@@ -333,4 +333,8 @@ pub(crate) struct Table {
     pub(crate) hash_points: bool,
     /// Set if its database was dropped, to the newest node at that time. Later nodes never get the table.
     pub(crate) dropped_after: Option<NodeId>,
+    /// The time for counting the rows of one replica.
+    pub(crate) count_time: Nanos,
+    /// The time for a copy of one range, besides that for its bytes.
+    pub(crate) copy_time: Nanos,
 }
