@@ -571,6 +571,12 @@ impl JobRow {
         BLOCKING_JOB_TYPES.contains(&self.job_type.as_str()) && !is_maintenance
     }
 
+    /// Returns `true` if `CANCEL JOB` is known to end it. The jobs that create or alter a time-series table
+    /// answer "not cancelable" (sql/kwdb_descriptor.go), and have the same type as other schema changes.
+    pub(crate) fn is_cancellable(&self) -> bool {
+        matches!(self.job_type.as_str(), "IMPORT" | "BACKUP" | "RESTORE")
+    }
+
     /// Returns `true` for an import or an export that is not paused.
     pub(crate) fn is_live_transfer(&self) -> bool {
         (self.is_export() || self.job_type == "IMPORT") && self.status != "paused"

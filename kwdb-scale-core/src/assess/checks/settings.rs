@@ -20,12 +20,13 @@ pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
         }
 
         let message = format!("unfinished jobs: {}", running.len());
-        let cure = if rows.iter().any(JobRow::is_export) {
-            "wait for them to end, or CANCEL JOB <id>; an export ends with CANCEL QUERY (see SHOW CLUSTER \
-             QUERIES)"
-        } else {
-            "wait for them to end, or CANCEL JOB <id>"
-        };
+        let mut cure = String::from("wait for them to end");
+        if rows.iter().any(|job| job.hinders() && job.is_cancellable()) {
+            cure.push_str("; CANCEL JOB <id> ends an import, a backup or a restore");
+        }
+        if rows.iter().any(JobRow::is_export) {
+            cure.push_str("; an export ends with CANCEL QUERY (see SHOW CLUSTER QUERIES)");
+        }
         vec![
             Problem::new(message)
                 .evidence(truncated_list(running, cx.policy.list_ranges))
