@@ -27,10 +27,12 @@ const MOST_AT_ONCE: usize = 8;
 /// receiver, and causes no load.
 const COUNTS_AS_LOAD_FOR: SignedDuration = SignedDuration::from_secs(2);
 const MOST_OPEN: usize = 32;
-/// A query counts as slow if it takes this many times as long as the fastest one, and longer than
+/// A query counts as slow if the server takes this many times as long as for the fastest one, and longer than
 /// [`SLOW_AT_LEAST`].
 const SLOW_FACTOR: i32 = 8;
 const SLOW_AT_LEAST: SignedDuration = SignedDuration::from_millis(100);
+/// The time of the fastest query beyond this is taken for the round trip.
+const QUICKEST_WORK: SignedDuration = SignedDuration::from_millis(25);
 /// The pause after a sign that the cluster is busy.
 const PAUSE: SignedDuration = SignedDuration::from_secs(5);
 /// The cluster counts as busy if its replicate queues hold this many replicas more than twice the lowest
@@ -372,15 +374,13 @@ impl Nudges {
     }
 
     /// Pauses the nudges if the operation's own SQL query was slow at two polls in a row, because the
-    /// clients' queries are then probably slow too. `took` is slow if it exceeds both `SLOW_AT_LEAST` and
-    /// `SLOW_FACTOR` times the quickest so far.
+    /// clients' queries are then probably slow too.
     fn back_off_if_slow(&mut self, at: Timestamp, took: Option<SignedDuration>) {
         let Some(took) = took else { return };
         let quickest = self.quickest.map_or(took, |q| q.min(took));
         self.quickest = Some(quickest);
 
-        let is_slow = took > SLOW_AT_LEAST && took > quickest.saturating_mul(SLOW_FACTOR);
-        self.slow = if is_slow { self.slow + 1 } else { 0 };
+        self.slow = if is_slow(took, quickest) { self.slow + 1 } else { 0 };
         if self.slow >= 2 {
             self.slow = 0;
             self.back_off(at);
@@ -412,6 +412,13 @@ impl Nudges {
     }
 }
 
+fn is_slow(took: SignedDuration, quickest: SignedDuration) -> bool {
+    let least_work = quickest.min(QUICKEST_WORK);
+    let round_trip = quickest.saturating_sub(least_work);
+    let work = took.saturating_sub(round_trip);
+    work > SLOW_AT_LEAST && work > least_work.saturating_mul(SLOW_FACTOR)
+}
+
 /// Requests are sent only after a poll, which takes several round trips. So a distant operator sends more of
 /// them each time, for the same number in a second.
 fn distance_factor(round_trip: Option<SignedDuration>) -> usize {
@@ -441,4 +448,26 @@ fn short_of_replicas(obs: &Observation, leaving: &[NodeId]) -> Option<u64> {
         Some(s.status.ranges_unavailable?.saturating_add(under_replicated))
     });
     counts_by_store.reduce(u64::saturating_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_paused_after(milliseconds: [i64; 3]) -> bool {
+        let mut nudges = Nudges::default();
+        for took in milliseconds {
+            nudges.back_off_if_slow(Timestamp::UNIX_EPOCH, Some(SignedDuration::from_millis(took)));
+        }
+        nudges.is_paused(Timestamp::UNIX_EPOCH)
+    }
+
+    #[test]
+    fn brake_judges_the_time_above_the_round_trip() {
+        for round_trip in [0, 40, 300] {
+            assert!(is_paused_after([5, 250, 250].map(|work| work + round_trip)), "{round_trip}");
+            assert!(!is_paused_after([5, 90, 90].map(|work| work + round_trip)), "{round_trip}");
+            assert!(!is_paused_after([5, 250, 5].map(|work| work + round_trip)), "{round_trip}");
+        }
+    }
 }
