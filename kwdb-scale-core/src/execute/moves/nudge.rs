@@ -161,11 +161,11 @@ impl Nudges {
         }
         self.send_small(sender);
 
+        // KWDB may soon have moved the other time-series ranges by itself, and a request would then rebalance
+        // them against the switch. Or it may have begun their copies, which a request would start over.
         if let Some(rows) = rows
-            && !is_balancing_series(sender.obs)
+            && (!is_balancing_series(sender.obs) || sender.requests.have_been_slow())
         {
-            // KWDB may soon have moved these by itself, and a request would then rebalance them against the
-            // switch.
             self.small.retain(|(range, _)| {
                 !rows.iter().any(|row| row.range.range_id == *range && row.range.is_series())
             });
@@ -302,6 +302,13 @@ impl Nudges {
     /// Nudges the next small ranges of the last list. At most `at_once` recent nudges of small ranges may be
     /// unanswered, and at most `MOST_OPEN` nudges in all.
     fn send_small(&mut self, sender: &mut Sender<'_>) {
+        // This poll may show copies that have begun since the list.
+        self.small.retain(|(range, _)| {
+            let row = sender.obs.range(*range);
+            sender.requests.is_free(*range)
+                && !row.is_some_and(|row| is_being_copied(sender.obs, &sender.gone, row))
+        });
+
         let requests = &sender.requests;
         let recent_small = requests.open().filter(|(range, since)| {
             !self.large.contains_key(range) && sender.at.duration_since(*since) < COUNTS_AS_LOAD_FOR

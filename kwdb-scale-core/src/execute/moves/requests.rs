@@ -7,7 +7,8 @@
 //! A request is cancelled only when its copy is already lost. That happens if the store's own queue reaches
 //! the range, assumes that the learner is abandoned, and starts its own copy. Each of the two would then
 //! remove the other's learner, and try again five times (`replicateQueue.process`,
-//! `tryRollBackLearnerReplica`).
+//! `tryRollBackLearnerReplica`). Cancelling removes the queue's learner too, so that no list shows its copy. A
+//! further request would collide with that again, so the range is left to KWDB for a growing time.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -37,6 +38,12 @@ const AFTER_REFUSAL: SignedDuration = SignedDuration::from_secs(5);
 /// its scanner.
 const AFTER_TIMEOUT: SignedDuration = SignedDuration::from_mins(20);
 
+/// Each further setback of a range multiplies its pause by this, up to `MOST_GROWTHS` times.
+const GROWTH: i32 = 4;
+const MOST_GROWTHS: u32 = 5;
+/// A request that lasts this long shows that some copies are slow, whatever their size.
+const SLOW_REQUEST: SignedDuration = SignedDuration::from_secs(10);
+
 /// Age from which a request is checked for a collision with the store's own queue.
 const CHECKED_AFTER: SignedDuration = SignedDuration::from_secs(1);
 
@@ -48,6 +55,24 @@ struct Open {
     until: Timestamp,
 }
 
+/// The requests for one range that have collided or timed out.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Setbacks {
+    count: u32,
+    last: Timestamp,
+    least_pause: SignedDuration,
+}
+
+impl Setbacks {
+    /// Returns the end of the time for which the range is left to KWDB. That has to outlast a copy which is
+    /// lost but still runs, and the copy after it. Only the length of other requests tells how long those take.
+    fn end(&self, longest_request: SignedDuration) -> Timestamp {
+        let first_pause = self.least_pause.max(longest_request.saturating_mul(2));
+        let growths = self.count.saturating_sub(1).min(MOST_GROWTHS);
+        later(self.last, first_pause.saturating_mul(GROWTH.pow(growths)))
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Requests {
     /// Requests to send with the next poll.
@@ -57,6 +82,11 @@ pub(in crate::execute) struct Requests {
     open: BTreeMap<RangeId, Open>,
     /// For each range, the time before which it is not requested again.
     resting: BTreeMap<RangeId, Timestamp>,
+    setbacks: BTreeMap<RangeId, Setbacks>,
+    /// The longest time for which a request has been open, including those that still are.
+    longest: SignedDuration,
+    /// The time of the last poll.
+    polled_at: Timestamp,
     /// A request has failed with a permanent error, so no more are sent.
     is_off: bool,
 }
@@ -67,23 +97,31 @@ impl Requests {
         let mut note = None;
         self.resting.retain(|_, until| at < *until);
 
+        self.polled_at = at;
+        if let Some(oldest) = self.open().map(|(_, since)| since).min() {
+            self.longest = self.longest.max(at.duration_since(oldest));
+        }
+
         for (range, result) in &looked.nudged {
-            let has_lasted =
-                self.open.remove(range).is_some_and(|open| at.duration_since(open.since) >= DEADLINE);
-            let pause = match result {
-                Ok(Enqueued::Failed(_)) => AFTER_REFUSAL,
-                Ok(_) => AFTER_ANSWER,
-                Err((PortErrorKind::Deadline, _)) if has_lasted => AFTER_TIMEOUT,
-                Err((kind, _)) if kind.is_transient() => AFTER_ERROR,
+            let age = self.open.remove(range).map(|open| at.duration_since(open.since)).unwrap_or_default();
+            match result {
+                // The rival may be the queue, whose collision no poll has seen yet.
+                Ok(Enqueued::Raced(_)) if age >= SLOW_REQUEST => self.set_back(*range, at, AFTER_ERROR),
+                Ok(Enqueued::Failed(_)) if age >= SLOW_REQUEST => self.set_back(*range, at, AFTER_REFUSAL),
+                Ok(Enqueued::Failed(_)) => self.rest(*range, later(at, AFTER_REFUSAL)),
+                Ok(_) => self.rest(*range, later(at, AFTER_ANSWER)),
+                Err((PortErrorKind::Deadline, _)) if age >= DEADLINE => {
+                    self.set_back(*range, at, AFTER_TIMEOUT)
+                }
+                Err((PortErrorKind::Deadline, _)) => self.set_back(*range, at, AFTER_ERROR),
+                Err((kind, _)) if kind.is_transient() => self.rest(*range, later(at, AFTER_ERROR)),
                 Err((_, why)) => {
                     if !self.is_off {
                         self.is_off = true;
                         note = Some(format!("moves cannot be sped up: {why}"));
                     }
-                    continue;
                 }
-            };
-            self.rest(*range, later(at, pause));
+            }
         }
 
         self.cancel_collided(at, looked);
@@ -106,10 +144,15 @@ impl Requests {
                 if removal_age <= nudge_age {
                     self.open.remove(&row.range_id);
                     self.lost.push(row.range_id);
-                    self.rest(row.range_id, later(at, AFTER_ERROR));
+                    self.set_back(row.range_id, at, AFTER_ERROR);
                 }
             }
         }
+    }
+
+    fn set_back(&mut self, range: RangeId, at: Timestamp, least_pause: SignedDuration) {
+        let count = self.setbacks.get(&range).map_or(0, |earlier| earlier.count) + 1;
+        self.setbacks.insert(range, Setbacks { count, last: at, least_pause });
     }
 
     pub(in crate::execute) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
@@ -128,7 +171,13 @@ impl Requests {
     pub(in crate::execute) fn expire(&mut self, at: Timestamp, obs: &Observation) {
         let is_down =
             |node: NodeId| obs.nodes.get(&node).is_some_and(|n| n.is_available == Fact::Known(false));
-        self.open.retain(|_, open| at < open.until && !is_down(open.node));
+        self.open.retain(|_, open| !is_down(open.node));
+
+        let overdue = self.open.iter().filter(|(_, open)| at >= open.until);
+        for range in Vec::from_iter(overdue.map(|(range, _)| *range)) {
+            self.open.remove(&range);
+            self.set_back(range, at, AFTER_TIMEOUT);
+        }
     }
 
     pub(in crate::execute) fn are_possible(&self, looked: &Looked) -> bool {
@@ -145,7 +194,13 @@ impl Requests {
 
     /// Returns `true` if a request for `range` may be sent now.
     pub(in crate::execute) fn is_free(&self, range: RangeId) -> bool {
-        !self.is_open(range) && !self.resting.contains_key(&range)
+        let is_left_to_kwdb =
+            self.setbacks.get(&range).is_some_and(|setbacks| self.polled_at < setbacks.end(self.longest));
+        !self.is_open(range) && !self.resting.contains_key(&range) && !is_left_to_kwdb
+    }
+
+    pub(in crate::execute) fn have_been_slow(&self) -> bool {
+        self.longest >= SLOW_REQUEST
     }
 
     /// Returns the unanswered requests, each with the time at which it was sent.
