@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::lists::{ListLimit, has_list_failed, listed_moves};
 use super::permission::{self, is_balancing_series, is_being_copied, may_request};
 use super::receivers::{self, Choice, Speed};
 use super::requests::{DEADLINE, Sender};
@@ -15,12 +16,10 @@ use crate::execute::event::{Look, Looked};
 use crate::observation::{Observation, Store};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
-use crate::rows::{MoveRow, Query, Rows};
+use crate::rows::{MoveRow, Query};
 use crate::topology::{NodeId, RangeId, StoreId};
 use crate::util::time::later;
 
-/// Maximum number of ranges in a list. Each costs the server a request or two.
-pub(in crate::execute) const MAX_LISTED: u32 = 256;
 /// Maximum number of concurrent requests for small ranges.
 const MOST_AT_ONCE: usize = 8;
 /// Time for which a request counts towards the concurrency limit. An older one is only waiting for its
@@ -94,13 +93,6 @@ pub(in crate::execute) struct Moving<'a> {
     pub wanted: &'a dyn Fn(&MoveRow) -> bool,
 }
 
-pub(in crate::execute) fn listed_moves(looked: &Looked) -> Option<&[MoveRow]> {
-    looked.replies.iter().find_map(|reply| match &reply.result.as_ref().ok()?.rows {
-        Rows::Moves(rows) => Some(rows.as_slice()),
-        _ => None,
-    })
-}
-
 impl Nudges {
     /// Adds the queries for a new list to a poll, if one is due. The list covers `ranges` and the ranges on
     /// `stores`.
@@ -110,6 +102,7 @@ impl Nudges {
         via: &Gateway,
         stores: Vec<StoreId>,
         ranges: &[RangeId],
+        limit: ListLimit,
         look: &mut Look,
     ) {
         if !self.wants_list() || self.list_next.is_some_and(|next| at < next) {
@@ -119,8 +112,8 @@ impl Nudges {
         let sizes = (!stores.is_empty()).then_some(Query::Sizes);
         let moves = Query::Moves {
             stores,
-            ranges: ranges.iter().take(MAX_LISTED as usize).copied().collect(),
-            limit: MAX_LISTED,
+            ranges: ranges.iter().take(limit.get() as usize).copied().collect(),
+            limit: limit.get(),
         };
         for query in [Query::Stores, permission::settings_query()].into_iter().chain(sizes).chain([moves]) {
             look.add(&via.sql_address, query);
@@ -160,6 +153,9 @@ impl Nudges {
             self.small.clear();
         }
         self.send_small(sender);
+        if may_send {
+            sender.notes.extend(self.describe_pace(sender, moving));
+        }
 
         // KWDB may soon have moved the other time-series ranges by itself, and a request would then rebalance
         // them against the switch. Or it may have begun their copies, which a request would start over.
@@ -174,6 +170,23 @@ impl Nudges {
         let has_moved = self.left != moving.left || !sender.looked.nudged.is_empty();
         self.left = moving.left;
         self.schedule_list(sender, is_held, has_moved);
+    }
+
+    fn describe_pace(&self, sender: &Sender<'_>, moving: &Moving<'_>) -> Option<&'static str> {
+        if !self.requests_small {
+            return None;
+        }
+        if has_list_failed(sender.looked) {
+            return Some(
+                "the ranges could not be listed, so KWDB moves them at its own pace until a shorter list succeeds",
+            );
+        }
+
+        sender.requests.has_due().then_some(match moving.pace {
+            _ if moving.leaving.is_empty() => "speeding up the copies",
+            Pace::Full => "speeding up the moves",
+            _ => "speeding up the last ranges",
+        })
     }
 
     /// Sets `list_next`, the time at which a poll lists the ranges to move again. If nudges need that list,
@@ -238,11 +251,6 @@ impl Nudges {
         if !self.requests_small && (pace == Pace::Full || left <= LAST_REPLICAS || watch.is_fading(at)) {
             self.requests_small = true;
             self.list_next = None;
-            sender.notes.push(match pace {
-                _ if leaving.is_empty() => "speeding up the copies",
-                Pace::Full => "speeding up the moves",
-                _ => "speeding up the last ranges",
-            });
         }
     }
 

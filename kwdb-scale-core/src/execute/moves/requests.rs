@@ -18,6 +18,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
+use super::lists::ListLimit;
 use crate::execute::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
 use crate::fact::Fact;
 use crate::observation::Observation;
@@ -85,6 +86,7 @@ pub(in crate::execute) struct Requests {
     setbacks: BTreeMap<RangeId, Setbacks>,
     /// The longest time for which a request has been open, including those that still are.
     longest: SignedDuration,
+    list_limit: ListLimit,
     /// The time of the last poll.
     polled_at: Timestamp,
     /// A request has failed with a permanent error, so no more are sent.
@@ -97,6 +99,7 @@ impl Requests {
         let mut note = None;
         self.resting.retain(|_, until| at < *until);
 
+        self.list_limit.adapt_to(looked);
         self.polled_at = at;
         if let Some(oldest) = self.open().map(|(_, since)| since).min() {
             self.longest = self.longest.max(at.duration_since(oldest));
@@ -197,6 +200,10 @@ impl Requests {
         let is_left_to_kwdb =
             self.setbacks.get(&range).is_some_and(|setbacks| self.polled_at < setbacks.end(self.longest));
         !self.is_open(range) && !self.resting.contains_key(&range) && !is_left_to_kwdb
+    }
+
+    pub(in crate::execute) fn list_limit(&self) -> ListLimit {
+        self.list_limit
     }
 
     pub(in crate::execute) fn have_been_slow(&self) -> bool {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::nudge::MAX_LISTED;
+use super::lists::MAX_LISTED;
 use crate::execute::event::{Look, Looked};
 use crate::observation::Observation;
 use crate::plan::Plan;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::nudge::{MAX_LISTED, listed_moves};
+use super::lists::{MAX_LISTED, listed_moves};
 use super::permission::{self, may_request};
 use super::receivers::Speed;
 use super::requests::{DEADLINE, Sender};
@@ -145,7 +145,8 @@ impl Urgent {
         if free().all(|range| self.seen.contains(range)) {
             self.seen.clear();
         }
-        let unseen = free().filter(|range| !self.seen.contains(range)).take(MAX_LISTED as usize);
+        let limit = sender.requests.list_limit().get() as usize;
+        let unseen = free().filter(|range| !self.seen.contains(range)).take(limit);
         self.to_list = unseen.filter_map(|range| Some((*range, wanted.get(range)?.kind))).collect();
     }
 

@@ -10,11 +10,10 @@ use crate::execute::event::Look;
 use crate::execute::moves::copies::Copies;
 use crate::execute::moves::nudge::Nudges;
 use crate::execute::moves::sizes::SizeWatch;
-use crate::execute::moves::sleepers::Sleepers;
 use crate::execute::moves::urgent::Urgent;
 use crate::execute::moves::watch::{DrainWatch, Samples};
+use crate::execute::state::State;
 use crate::plan::Step;
-use crate::ports::Gateway;
 use crate::rows::Query;
 use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 
@@ -222,22 +221,22 @@ impl Moves {
     /// Leaves out the ranges that may have no leader, because the list would wait for them.
     pub(in crate::execute) fn query_lease_holders(
         &self,
+        state: &State,
         at: Timestamp,
-        gateways: &[&Gateway],
-        sleepers: &Sleepers,
         mut stores: Vec<StoreId>,
         look: &mut Look,
     ) {
+        let sleepers = &state.sleepers;
         let awake =
             Vec::from_iter(self.to_request.iter().copied().filter(|range| !sleepers.contains(*range)));
         if !sleepers.is_empty() {
             stores.clear();
         }
 
-        if let Some(via) = gateways.first()
+        if let Some(via) = state.gateways(at).first()
             && !awake.is_empty()
         {
-            self.nudges.add_list_queries(at, via, stores, &awake, look);
+            self.nudges.add_list_queries(at, via, stores, &awake, state.requests.list_limit(), look);
         }
     }
 }

@@ -12,7 +12,8 @@ use super::vocabulary::verdict::{Ctx, Verdict};
 use super::vocabulary::view::{gateway_views, health_queries, poll_gateways, remaining_members};
 use super::waits::stall;
 use crate::execute::event::Look;
-use crate::execute::moves::nudge::{MAX_LISTED, Moving};
+use crate::execute::moves::lists::MAX_LISTED;
+use crate::execute::moves::nudge::Moving;
 use crate::execute::state::State;
 use crate::execute::state::work::Emptying;
 use crate::fact::Fact;
@@ -49,7 +50,14 @@ fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[N
         && !state.guard.is_dropping()
         && !work.is_hindered
     {
-        work.removal.moves.nudges.add_list_queries(at, via, stores, &[], &mut look);
+        work.removal.moves.nudges.add_list_queries(
+            at,
+            via,
+            stores,
+            &[],
+            state.requests.list_limit(),
+            &mut look,
+        );
         if let Some(query) = work.removal.sizes.next_query() {
             look.add(&via.sql_address, query);
         }

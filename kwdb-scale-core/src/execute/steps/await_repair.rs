@@ -105,7 +105,7 @@ pub(super) fn build_poll(state: &State, work: &Removal, at: Timestamp, nodes: &[
 
     let mut look = emptiness::build_poll(state, work, at, nodes, for_first_gateway);
     let stores = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
-    work.moves.query_lease_holders(at, &state.gateways(at), &state.sleepers, stores, &mut look);
+    work.moves.query_lease_holders(state, at, stores, &mut look);
     look
 }
 

@@ -73,7 +73,7 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
 
     inbound::add_connection_tests(state, work, at, host, &mut look);
     started::add_inspection(&work.started, state.current_step(), &mut look);
-    work.moves.query_lease_holders(at, &state.gateways(at), &state.sleepers, Vec::new(), &mut look);
+    work.moves.query_lease_holders(state, at, Vec::new(), &mut look);
     look
 }
 

@@ -2,7 +2,7 @@
 //!
 //! KWDB balances the number of ranges, so a balanced cluster can still be uneven in bytes and in queries.
 
-use crate::execute::moves::nudge::listed_moves;
+use crate::execute::moves::lists::listed_moves;
 use crate::execute::steps::vocabulary::names::short_name;
 use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::observation::Node;

@@ -19,7 +19,8 @@ use jiff::Timestamp;
 
 use super::targets::{Threshold, count_by_factor, target_range_counts};
 use crate::execute::event::Look;
-use crate::execute::moves::nudge::{Moving, listed_moves};
+use crate::execute::moves::lists::listed_moves;
+use crate::execute::moves::nudge::Moving;
 use crate::execute::moves::permission::is_balancing_series;
 use crate::execute::moves::receivers::Speed;
 use crate::execute::state::work::{Balancing, Rounds};
@@ -55,7 +56,7 @@ pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Times
     {
         look.add(&via.sql_address, Query::Settings(vec![TS_REBALANCE.to_owned()]));
     }
-    work.moves.query_lease_holders(at, &gateways, &state.sleepers, Vec::new(), look);
+    work.moves.query_lease_holders(state, at, Vec::new(), look);
 }
 
 pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use crate::execute::event::{Look, Progress};
-use crate::execute::moves::nudge::{self, MAX_LISTED};
+use crate::execute::moves::lists::{is_list_whole, listed_moves};
 use crate::execute::state::work::Removal;
 use crate::execute::state::{State, scan_pause};
 use crate::execute::steps::vocabulary::names::{name, names, verb};
@@ -279,12 +279,12 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
 /// Returns the size of the `replicas` that are left on `stores`, as the bytes of their rows (logical bytes),
 /// not of their files. Returns `None` if this poll has not read the sizes.
 fn logical_bytes_left(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<Logical> {
-    let rows = nudge::listed_moves(ctx.looked)?;
+    let rows = listed_moves(ctx.looked)?;
     let sizes = ctx.details().sizes?.known()?.clone();
     let mut logical = Logical::sum(rows, |range| {
         range.replicas.iter().filter(|store| stores.contains(store)).count() as f64
     })?;
-    if rows.len() < MAX_LISTED as usize {
+    if is_list_whole(ctx.looked) {
         return Some(logical);
     }
 
