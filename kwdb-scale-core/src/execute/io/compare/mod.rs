@@ -5,7 +5,9 @@
 
 mod aftermath;
 mod batch;
+mod count;
 mod settle;
+mod summary;
 mod suspicion;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either, select};
 use jiff::{SignedDuration, Timestamp};
 
-use self::aftermath::Aftermath;
 use self::batch::Batches;
 use self::suspicion::Suspicion;
 use super::observe::fetch_reply;
@@ -27,9 +28,9 @@ use crate::comparison::{
 };
 use crate::observation::Observation;
 use crate::ports::distance::unless_silent_on;
-use crate::ports::{DecommissionControl, PortErrorKind, Ports};
-use crate::rows::{Query, RangeRow, RowCountRow, Rows};
-use crate::topology::{Address, NodeId, RangeId, format_node_ids};
+use crate::ports::{DecommissionControl, Ports};
+use crate::rows::{Query, RangeRow, Rows};
+use crate::topology::{Address, NodeId, RangeId};
 use crate::util::time::later;
 
 /// The deadline of one read, even in a comparison of all ranges.
@@ -272,90 +273,6 @@ impl<'a> Counter<'a> {
         Ok(if suspicion.is_refuted() { Standing::Equal } else { Standing::Differs(suspicion) })
     }
 
-    /// Returns the nodes whose replicas of a range are counted, and notes those that are left out.
-    fn choose_nodes(&mut self, range: &RangeRow) -> Result<Vec<NodeId>, Skip> {
-        let mut nodes = live_voters(&self.obs, range);
-        if nodes.len() < 2 {
-            return Err(Skip::TooFewReplicas);
-        }
-        // A count can crash a damaged node, so spare those that some range needs for its quorum.
-        if self.effort.spares_quorum() {
-            nodes.retain(|node| !self.needed_for_quorum.contains(node));
-        }
-        if nodes.len() < 2 {
-            return Err(Skip::Quorum);
-        }
-
-        let holders = range.replicas.iter().filter_map(|store| self.obs.node_of_store(*store));
-        self.left_out.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
-        Ok(nodes)
-    }
-
-    async fn count(&mut self, range: RangeId, nodes: &[NodeId]) -> Result<Counts, Skip> {
-        if let Some(counts) = self.batches.take(range, nodes) {
-            return Ok(counts);
-        }
-
-        let rows = self.fetch_counts(&Query::RowCounts { range, nodes: nodes.to_vec() }, nodes, 1).await?;
-        let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
-        nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
-    }
-
-    async fn fetch_counts(
-        &mut self,
-        query: &Query,
-        nodes: &[NodeId],
-        ranges: usize,
-    ) -> Result<Vec<RowCountRow>, Skip> {
-        if self.is_halted {
-            return Err(Skip::Failed);
-        }
-        if self.is_out_of_time() {
-            return Err(Skip::NoTime);
-        }
-
-        self.allow_round_trips(1);
-        let began = self.now();
-        let fetch = async { self.ports.facts.fetch(&self.obs.gateway, query).await };
-        let answer = match self.read_in_time(fetch).await {
-            Some(Ok(answer)) => answer,
-            Some(Err(error)) if error.kind() == PortErrorKind::Unsupported => return Err(Skip::Unsupported),
-            Some(Err(error)) => {
-                self.last_error = error.chain();
-                self.halt_unless_up(nodes).await;
-                return Err(Skip::Failed);
-            }
-            None => {
-                let is_out_of_time = self.is_out_of_time();
-                if !is_out_of_time {
-                    self.last_error = format!("a count had no answer within {READ_DEADLINE:#}");
-                }
-                // KWDB goes on with a count that we have abandoned.
-                self.halt_unless_up(nodes).await;
-                return Err(if is_out_of_time && !self.is_halted { Skip::NoTime } else { Skip::Failed });
-            }
-        };
-
-        let Rows::RowCounts(rows) = answer.rows else { return Err(Skip::Unsupported) };
-        self.batches.note_work(without_round_trip(self.now().duration_since(began), self.round_trip), ranges);
-        Ok(rows)
-    }
-
-    async fn halt_unless_up(&mut self, counted: &[NodeId]) {
-        match aftermath::watch(self.ports, &self.obs, counted).await {
-            Aftermath::Unharmed { gateway } => self.obs.gateway = gateway,
-            Aftermath::WentDown(nodes) => {
-                self.is_halted = true;
-                self.last_error = format!("{} went down during a count", format_node_ids(&nodes));
-                self.crashes = Crash::of_all(&self.obs, &nodes);
-            }
-            Aftermath::Unknown => {
-                self.is_halted = true;
-                self.last_error = format!("{} did not all answer after a count", format_node_ids(counted));
-            }
-        }
-    }
-
     /// Reads the nodes and the ranges again. Keeps the earlier view if no new one can be read.
     async fn observe_again(&mut self) {
         self.allow_round_trips(REPLICA_QUERIES.len() as i32);
@@ -387,58 +304,6 @@ impl<'a> Counter<'a> {
     async fn read_in_time<T>(&self, read: impl Future<Output = T>) -> Option<T> {
         let deadline = later(self.now(), READ_DEADLINE);
         until_deadline(self.ports, self.until.unwrap_or(deadline).min(deadline), read).await
-    }
-
-    /// Sums up the results of all ranges: how many were compared, which replicas are short, and why the other
-    /// ranges were skipped.
-    fn into_comparison(self) -> Comparison {
-        let mut comparison = Comparison { ranges: Some(self.standings.len()), ..Comparison::default() };
-        let mut skipped: BTreeMap<Skip, usize> = BTreeMap::new();
-        for standing in self.standings.values() {
-            if let Standing::Differs(suspicion) = standing {
-                comparison.short.extend(suspicion.confirmed().cloned());
-                comparison.suspected.extend(suspicion.open().cloned());
-            }
-            match standing.why_not_compared() {
-                Some(skip) => *skipped.entry(skip).or_default() += 1,
-                None => comparison.compared += 1,
-            }
-        }
-
-        for (skip, ranges) in skipped {
-            comparison.not_compared.push(format!("{ranges} not compared: {}", self.explain(skip)));
-        }
-        if !self.left_out.is_empty() {
-            let nodes = format_node_ids(&Vec::from_iter(self.left_out));
-            comparison
-                .not_compared
-                .push(format!("not counted, because down or needed for a quorum: {nodes}"));
-        }
-        Comparison { crashes: self.crashes, ..comparison }
-    }
-
-    fn explain(&self, skip: Skip) -> &str {
-        match skip {
-            Skip::Unsettled => "their counts differed, and could not be settled in time",
-            Skip::Behind => "a replica has fewer rows, and is still catching up",
-            Skip::Failed => &self.last_error,
-            Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",
-            Skip::Unsupported => "that needs KWDB V3.0.1 or newer, and a source of facts that counts rows",
-            Skip::TooFewReplicas => "they have fewer than two live replicas",
-            Skip::NoTime => "the time did not allow it, so run status --rows to compare all",
-        }
-    }
-}
-
-impl Standing {
-    fn why_not_compared(&self) -> Option<Skip> {
-        match self {
-            Self::Equal => None,
-            Self::Differs(suspicion) if suspicion.confirmed().next().is_some() => None,
-            Self::Differs(suspicion) if suspicion.is_catching_up() => Some(Skip::Behind),
-            Self::Differs(_) => Some(Skip::Unsettled),
-            Self::Skipped(skip) => Some(*skip),
-        }
     }
 }
 
