@@ -331,7 +331,7 @@ pub use error::{Error, ErrorReason, Refusal};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Severity};
-pub use kwdb_scale_core::comparison::{Comparison, Crash, Rewrite, ShortReplica};
+pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, Rewrite, ShortReplica};
 pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;

@@ -46,8 +46,8 @@ impl Cluster {
     /// ends, and names it in [`Comparison::crashes`]. No member is counted that a quorum needs.
     ///
     /// `on_progress` gets the number of ranges that were counted, and the number of all. The time grows with
-    /// the square of that number, and a difference takes from 12 s to two minutes more to settle. You may drop the
-    /// future at any time.
+    /// the square of that number. A range with a difference is counted six times more, in at least 12 s. Each
+    /// count has the [deadlines of the configuration](crate::SqlSpec). You may drop the future at any time.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -61,7 +61,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// See [`observe`](Self::observe). A count that fails is reported in [`Comparison::not_compared`].
+    /// See [`observe`](Self::observe). A count that fails is reported in [`Comparison::failed`].
     pub async fn compare_rows(
         &self,
         on_progress: impl FnMut(usize, usize) + Send,
@@ -136,6 +136,8 @@ impl Cluster {
                 Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &inventory)));
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()).control
         });
-        Compare { ports: &self.ports(), control, effort, earlier, on_progress }.run(observation).await
+        Compare { ports: &self.ports(), control, effort, earlier, doubted: &[], on_progress }
+            .run(observation)
+            .await
     }
 }

@@ -2,13 +2,19 @@
 
 use jiff::SignedDuration;
 
+use crate::request::{Goal, ShortReplicas};
+
 /// The occasion of a comparison, which limits its time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub enum Effort {
     /// A person has asked for all ranges.
     Full,
-    /// A change waits for the result.
+    /// An action that cannot be undone waits for all ranges. A member that goes down ends the comparison.
+    Proof,
+    /// A sample that a proof follows. If the last proof has failed, its ranges get as long as they need.
+    Preview,
+    /// A change waits for a sample.
     Usual,
     /// Replicas are moving already, and their supervision waits.
     Urgent,
@@ -17,25 +23,42 @@ pub enum Effort {
 }
 
 impl Effort {
+    pub(crate) fn for_plan(goal: &Goal) -> Self {
+        if goal.is_repair() {
+            Self::BeforeRepair
+        } else if goal.takes_over() {
+            Self::Urgent
+        } else if goal.extra_options().short_replicas == ShortReplicas::Ignore {
+            Self::Usual
+        } else {
+            Self::Preview
+        }
+    }
+
     /// Returns `true` if no node is counted that a quorum needs. Before a repair, that gains nothing: a damaged
     /// node would crash on its first copy instead, which comes after the mark.
     pub(crate) fn spares_quorum(self) -> bool {
         self != Self::BeforeRepair
     }
 
+    pub(crate) fn counts_all(self) -> bool {
+        self.time_to_count().is_none()
+    }
+
     /// Returns the time for counting each range once. `None` is without a limit.
     pub(crate) fn time_to_count(self) -> Option<SignedDuration> {
         match self {
-            Self::Full => None,
-            Self::Usual => Some(SignedDuration::from_secs(10)),
+            Self::Full | Self::Proof => None,
+            Self::Preview | Self::Usual => Some(SignedDuration::from_secs(10)),
             Self::Urgent | Self::BeforeRepair => Some(SignedDuration::from_secs(2)),
         }
     }
 
-    /// Returns the further time for confirming or refuting the differences.
+    /// Returns the further time for confirming or refuting the differences of a sample. In a comparison of all
+    /// ranges, it limits only the rounds that lead nowhere.
     pub(crate) fn time_to_settle(self) -> SignedDuration {
         match self {
-            Self::Full | Self::Usual => SignedDuration::from_mins(2),
+            Self::Full | Self::Proof | Self::Preview | Self::Usual => SignedDuration::from_mins(2),
             Self::Urgent | Self::BeforeRepair => SignedDuration::from_secs(20),
         }
     }

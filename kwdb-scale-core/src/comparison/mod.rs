@@ -17,6 +17,7 @@ mod rewrite;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
+use jiff::SignedDuration;
 use serde::Serialize;
 
 pub use self::crash::Crash;
@@ -35,12 +36,14 @@ pub const CHECK: &str = "replica-rows";
 pub const UNSETTLED_CHECK: &str = "replica-rows-unsettled";
 /// The name of the check that reports [crashes](Comparison::crashes).
 pub const CRASH_CHECK: &str = "count-crashed";
+/// The name of the check that reports [failed counts](Comparison::failed).
+pub const FAILURE_CHECK: &str = "count-failed";
 /// The name of the note that every plan has whose rows were compared.
 #[doc(hidden)]
 pub const EXTENT_CHECK: &str = "rows-compared";
 /// The checks that rest on a comparison, so that only another one can change their findings.
 #[doc(hidden)]
-pub const CHECKS: [&str; 3] = [CHECK, UNSETTLED_CHECK, CRASH_CHECK];
+pub const CHECKS: [&str; 4] = [CHECK, UNSETTLED_CHECK, CRASH_CHECK, FAILURE_CHECK];
 
 const MOST_TABLES: usize = 5;
 
@@ -62,6 +65,30 @@ pub struct Comparison {
     pub suspected: Vec<ShortReplica>,
     /// The members that went down while they were counted. The comparison has ended there.
     pub crashes: Vec<Crash>,
+    /// The ranges whose count failed even when each replica was counted alone. A sample does not try that, and
+    /// only has a line in [`not_compared`](Self::not_compared).
+    pub failed: Vec<FailedCount>,
+    /// The estimated time for all ranges, if the time of a sample has run out.
+    #[serde(skip)]
+    pub(crate) time_for_all: Option<SignedDuration>,
+    /// The reason why it could not begin, or has ended early although it had time.
+    #[serde(skip)]
+    pub(crate) cut_short_by: Option<String>,
+    /// The nodes whose replicas were left out because they were down.
+    #[serde(skip)]
+    pub(crate) absent: BTreeSet<NodeId>,
+}
+
+/// A range whose rows could not be counted.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct FailedCount {
+    /// The range.
+    pub range: RangeId,
+    /// Its table, as `database.table`.
+    pub table: String,
+    /// The error of its last count.
+    pub error: String,
 }
 
 /// A replica that has fewer rows than another replica of its range.
@@ -89,7 +116,8 @@ impl Comparison {
     /// Creates the result of a comparison that could not begin, and so refutes nothing of an `earlier` one.
     pub(crate) fn not_begun(why: impl Into<String>, earlier: Option<&Self>) -> Self {
         let suspected = earlier.into_iter().flat_map(Self::differing).cloned().collect();
-        Self { not_compared: vec![why.into()], suspected, ..Self::default() }
+        let why = why.into();
+        Self { not_compared: vec![why.clone()], suspected, cut_short_by: Some(why), ..Self::default() }
     }
 
     /// Returns `true` if every replica of every time-series range was compared, and none is short.
@@ -111,6 +139,15 @@ impl Comparison {
         Some(Warning::new(WarningKind::RowsUnsettled, text))
     }
 
+    /// Returns the ranges that would refuse a change, those with the best evidence first.
+    #[doc(hidden)]
+    pub fn doubted_ranges(&self) -> Vec<RangeId> {
+        let short = self.short.iter().map(|replica| replica.range);
+        let failed = self.failed.iter().map(|count| count.range);
+        let suspected = self.suspected.iter().map(|replica| replica.range);
+        short.chain(failed).chain(suspected).collect()
+    }
+
     /// Returns the nodes that have a short replica.
     pub fn short_nodes(&self) -> BTreeSet<NodeId> {
         self.short.iter().map(|replica| replica.node).collect()
@@ -128,7 +165,8 @@ impl fmt::Display for Comparison {
         }
         match self.short.len() {
             0 if self.compared == 0 || !self.suspected.is_empty() => {}
-            0 => f.write_str(", and their replicas agree")?,
+            0 if self.ranges == Some(self.compared) => f.write_str(", and their replicas agree")?,
+            0 => f.write_str(", and the replicas of those agree")?,
             1 => f.write_str(", and 1 replica is short")?,
             many => write!(f, ", and {many} replicas are short")?,
         }
@@ -141,6 +179,18 @@ impl fmt::Display for ShortReplica {
         let Self { range, table, node, rows, expected, .. } = self;
         write!(f, "{range} ({table}): {node} has {rows} of {expected} rows")
     }
+}
+
+impl fmt::Display for FailedCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { range, table, error } = self;
+        write!(f, "{range} ({table}): {error}")
+    }
+}
+
+pub(crate) fn describe_failures(failed: &[FailedCount]) -> String {
+    let tables = list_tables(failed.iter().map(|count| count.table.as_str()));
+    format!("the rows of {tables} could not be counted, so it is unknown whether a replica lacks some")
 }
 
 pub(crate) fn describe_loss(short: &[ShortReplica]) -> String {
@@ -168,7 +218,11 @@ fn nodes_of(replicas: &[ShortReplica]) -> Vec<NodeId> {
 }
 
 pub(crate) fn name_tables<'a>(replicas: impl IntoIterator<Item = &'a ShortReplica>) -> String {
-    let tables = BTreeSet::from_iter(replicas.into_iter().map(|replica| replica.table.as_str()));
+    list_tables(replicas.into_iter().map(|replica| replica.table.as_str()))
+}
+
+pub(crate) fn list_tables<'a>(tables: impl IntoIterator<Item = &'a str>) -> String {
+    let tables = BTreeSet::from_iter(tables);
     let mut names = Vec::from_iter(tables.iter().copied().take(MOST_TABLES)).join(", ");
     if tables.len() > MOST_TABLES {
         names.push_str(&format!(" and {} more", tables.len() - MOST_TABLES));

@@ -261,6 +261,7 @@ const NOT_COVERED: &[&str] = &[
     "replica-rows",
     "replica-rows-unsettled",
     "count-crashed",
+    "count-failed",
     "take-over",
     "targets-known",
     "hosts-known",

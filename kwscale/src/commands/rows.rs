@@ -30,7 +30,7 @@ pub(super) async fn compare(ui: &Ui, cluster: &Cluster, window: Window) -> Resul
     let on_progress = |counted: usize, all: usize| {
         if counted == all {
             ui.say(format_args!(
-                "counting rows: {all} of {all} ranges; a difference takes up to two minutes to settle"
+                "counting rows: {all} of {all} ranges; a range with a difference is counted six times more"
             ));
         } else if said_at.elapsed() >= PROGRESS_INTERVAL {
             ui.say(format_args!("counting rows: {counted} of {all} ranges"));

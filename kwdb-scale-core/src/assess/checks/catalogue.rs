@@ -710,6 +710,18 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::find_crashes,
     },
     Check {
+        name: comparison::FAILURE_CHECK,
+        what: "in a comparison of all ranges, the rows of each could be counted; `--short-replicas ignore` compares \
+               only a sample",
+        source: "unknown is never a pass, and an old table takes long to count (ts_iterator_v2_impl.cpp)",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
+        repair: Warns,
+        inputs: &[Rows],
+        when: &[Plan, Start, Mark, Copy, Status],
+        subject: None,
+        run: replica_rows::find_failed_counts,
+    },
+    Check {
         name: "follower-reads",
         what: "in `status`: the setting with which rows are rewritten is not left on",
         source: "kv.kvserver.qps_ts_follower_read_threshold (distsql_physical_planner.go)",

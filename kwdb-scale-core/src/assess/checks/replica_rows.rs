@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use super::{Problem, balances_series, truncated_list};
 use crate::assess::{Change, Context, Remedy};
 use crate::comparison::{
-    Comparison, NoRewrite, ShortReplica, describe_loss, describe_suspicion, may_cache_ranges, name_tables,
-    rule_that_keeps_duplicates, series_ranges,
+    Comparison, NoRewrite, ShortReplica, describe_failures, describe_loss, describe_suspicion, list_tables,
+    may_cache_ranges, name_tables, rule_that_keeps_duplicates, series_ranges,
 };
 use crate::fact::Fact;
 use crate::health::range_health;
@@ -97,6 +97,20 @@ pub(super) fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
         .cure("compare again with status --rows, once every node has caught up and the cluster is less busy")
         .after_secs(10);
     vec![problem.warn_if(goes_ahead(cx) || rule_that_keeps_duplicates(cx.obs).is_some())]
+}
+
+/// Reports the ranges that must be compared, and whose count fails.
+pub(super) fn find_failed_counts(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(rows) = cx.comparison().filter(|rows| !rows.failed.is_empty()) else { return Vec::new() };
+
+    let tables = list_tables(rows.failed.iter().map(|count| count.table.as_str()));
+    let cure = format!(
+        "if the counts time out, raise statement_timeout and deadline under [sql], such as to \"2m\" and \"3m\", \
+         until status --rows can count {tables}; to compare only a sample, and accept that a short replica may be \
+         copied, make a new plan with --short-replicas ignore"
+    );
+    let evidence = truncated_list(&rows.failed, cx.policy.list_ranges);
+    vec![Problem::new(describe_failures(&rows.failed)).evidence(evidence).cure(cure)]
 }
 
 pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {

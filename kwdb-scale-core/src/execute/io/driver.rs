@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
 
 use super::canceller::Canceller;
-use super::compare::{compare_through_gateway, until_deadline};
+use super::compare::{Compare, until_deadline};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
 use super::perform::{perform_act, perform_poll};
@@ -286,7 +286,11 @@ impl Driver {
         pause_at: Option<Timestamp>,
     ) {
         let comparing = async {
-            let comparing = compare_through_gateway(&self.ports, gateway, effort, earlier);
+            let ports = &self.ports;
+            let control = async { ports.control.clone() }.boxed();
+            let on_progress = &mut |_, _| {};
+            let comparing =
+                Compare { ports, control, effort, earlier, doubted: &[], on_progress }.run_through(gateway);
             match pause_at {
                 Some(pause_at) => until_deadline(&self.ports, pause_at, comparing).await,
                 None => Some(comparing.await),

@@ -20,7 +20,7 @@ use crate::observation::{HostMap, Observation, Reply};
 use crate::plan::{gateways, plan_assessed};
 use crate::policy::Policy;
 use crate::ports::{PortErrorKind, Ports, StopNode};
-use crate::request::{Finish, Goal, Request};
+use crate::request::{Finish, Request};
 use crate::topology::NodeId;
 use crate::util::time::later;
 
@@ -139,7 +139,7 @@ async fn gather_and_check(
         return judged;
     }
 
-    details.rows = caller.compare_rows(observation, effort_for(&request.operation)).await;
+    details.rows = caller.compare_rows(observation, Effort::for_plan(&request.operation)).await;
     with_rules_of(caller, &own_findings, run_checks(when, observation, Some(&details), request, policy))
 }
 
@@ -153,16 +153,6 @@ fn with_rules_of(caller: &dyn Caller, own_findings: &[Finding], mut assessment: 
     }
     assessment.findings.sort_by_key(|finding| Reverse(finding.severity));
     assessment
-}
-
-fn effort_for(goal: &Goal) -> Effort {
-    if goal.is_repair() {
-        Effort::BeforeRepair
-    } else if goal.takes_over() {
-        Effort::Urgent
-    } else {
-        Effort::Usual
-    }
 }
 
 /// Runs the read-only part of the stop of each live node in `leaving`, and returns the errors.

@@ -1,4 +1,4 @@
-//! Finds out whether a count that has failed has taken a member down.
+//! Finds out whether a member has gone down during a comparison, or a count that has failed has taken one down.
 //!
 //! A node that does not answer us may only be cut off from this machine. So the members decide, and they need
 //! up to 15 s to see that its liveness has expired.
@@ -8,16 +8,22 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 
+use super::await_time;
+use crate::comparison::Effort;
+use crate::execute::io::perform::yield_now;
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
 use crate::observation::{Node, Observation, Reply};
 use crate::ports::distance::unless_silent_on;
 use crate::ports::{PortErrorKind, Ports};
 use crate::rows::Query;
-use crate::topology::{Address, NodeId};
+use crate::topology::{Address, NodeClass, NodeId};
 use crate::util::time::later;
 
 const PATIENCE: SignedDuration = SignedDuration::from_secs(20);
+/// A comparison of all ranges may have taken hours, so it waits this long for the operator's network.
+const PATIENCE_FOR_ALL: SignedDuration = SignedDuration::from_mins(2);
+const WATCH_INTERVAL: SignedDuration = SignedDuration::from_secs(2);
 const READ_DEADLINE: SignedDuration = SignedDuration::from_secs(3);
 const PAUSE: SignedDuration = SignedDuration::from_secs(1);
 
@@ -39,11 +45,17 @@ struct Views {
 }
 
 /// Watches the `counted` nodes until the members show whether they are up. `before` precedes the count.
-pub(super) async fn watch(ports: &Ports, before: &Observation, counted: &[NodeId]) -> Aftermath {
-    let until = later(ports.clock.now(), PATIENCE);
+pub(super) async fn watch(
+    ports: &Ports,
+    before: &Observation,
+    counted: &[NodeId],
+    effort: Effort,
+) -> Aftermath {
+    let began = ports.clock.now();
+    let patience = if effort == Effort::Proof { PATIENCE_FOR_ALL } else { PATIENCE };
     let mut first_expirations = BTreeMap::new();
     loop {
-        let views = Views::read(ports, before).await;
+        let views = Views::read(ports, live_members(before).collect()).await;
         let went_down = views.find_restarted_or_down(before, counted);
         if !went_down.is_empty() {
             return Aftermath::WentDown(went_down);
@@ -59,17 +71,53 @@ pub(super) async fn watch(ports: &Ports, before: &Observation, counted: &[NodeId
             return Aftermath::Unharmed { gateway };
         }
 
-        if ports.clock.now() >= until {
-            return views.judge_silence(counted);
+        let waited = ports.clock.now().duration_since(began);
+        match views.judge_silence(counted) {
+            Aftermath::WentDown(ended) if waited >= PATIENCE => return Aftermath::WentDown(ended),
+            _ if waited >= patience => return Aftermath::Unknown,
+            _ => ports.clock.sleep_until(later(ports.clock.now(), PAUSE)).await,
         }
-        ports.clock.sleep_until(later(ports.clock.now(), PAUSE)).await;
     }
 }
 
+/// Waits until a member sees that one of those that were live `before` is down or has restarted, and returns
+/// those. Does not ask the gateway, whose connection is busy with the counts.
+pub(super) async fn await_fall(ports: &Ports, before: &Observation) -> Vec<NodeId> {
+    loop {
+        await_time(&*ports.clock, later(ports.clock.now(), WATCH_INTERVAL)).await;
+        yield_now().await;
+
+        let others = live_members(before).filter(|node| node.sql_address.known() != Some(&before.gateway));
+        let views = Views::read(ports, others.collect()).await;
+
+        // A member that is cut off sees all others down, so the view with the fewest is the right one.
+        let sightings = views.seen.values().map(|view| find_fallen(before, view));
+        if let Some(fallen) = sightings.filter(|fallen| !fallen.is_empty()).min_by_key(Vec::len) {
+            return fallen;
+        }
+    }
+}
+
+/// Returns the members that were live `before`, and are down or have restarted in a later view.
+pub(super) fn find_fallen(before: &Observation, view: &Observation) -> Vec<NodeId> {
+    let has_fallen = |node: &&Node| {
+        view.nodes.get(&node.id).is_some_and(|seen| is_down(view, seen) || has_restarted(node, seen))
+    };
+    let members = live_members(before).filter(|node| node.class == NodeClass::Member);
+    members.filter(has_fallen).map(|node| node.id).collect()
+}
+
+fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
+    obs.nodes.values().filter(|node| node.is_available == Fact::Known(true))
+}
+
+fn has_restarted(before: &Node, seen: &Node) -> bool {
+    before.started_at.known().zip(seen.started_at.known()).is_some_and(|(before, now)| now > before)
+}
+
 impl Views {
-    async fn read(ports: &Ports, before: &Observation) -> Self {
-        let live = before.nodes.values().filter(|node| node.is_available == Fact::Known(true));
-        let reads = live.filter_map(|node| {
+    async fn read(ports: &Ports, members: Vec<&Node>) -> Self {
+        let reads = members.into_iter().filter_map(|node| {
             let reading = read_view(ports, node.sql_address.known()?);
             let reading = unless_silent_on(&*ports.clock, READ_DEADLINE.unsigned_abs(), reading);
             Some(async move { (node.id, reading.await.unwrap_or(Err(PortErrorKind::Deadline))) })
@@ -96,13 +144,13 @@ impl Views {
     /// Without a quorum, healthy members lose their liveness too. So a restart is the better evidence, and
     /// after it an address that refuses connections.
     fn find_restarted_or_down(&self, before: &Observation, counted: &[NodeId]) -> Vec<NodeId> {
-        let has_restarted = |node: &NodeId| {
-            let Some(started) = before.nodes.get(node).and_then(|node| node.started_at.known()) else {
-                return false;
-            };
-            self.sightings(*node).any(|(_, seen)| seen.started_at.known().is_some_and(|now| now > started))
+        let is_seen_restarted = |id: &NodeId| {
+            before
+                .nodes
+                .get(id)
+                .is_some_and(|node| self.sightings(*id).any(|(_, seen)| has_restarted(node, seen)))
         };
-        let restarted = Vec::from_iter(counted.iter().copied().filter(has_restarted));
+        let restarted = Vec::from_iter(counted.iter().copied().filter(is_seen_restarted));
         if !restarted.is_empty() {
             return restarted;
         }

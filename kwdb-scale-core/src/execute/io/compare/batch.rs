@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::SignedDuration;
 
-use super::{Counter, Skip, are_all_equal};
+use super::count::Failure;
+use super::{Counter, are_all_equal};
 use crate::comparison::Counts;
 use crate::rows::Query;
 use crate::topology::{NodeId, RangeId};
@@ -62,7 +63,8 @@ impl Counter<'_> {
         }
 
         let mut replicas = Vec::new();
-        for range in Vec::from_iter(ranges.iter().filter_map(|id| self.obs.range(*id).cloned())) {
+        let quick = ranges.iter().filter(|range| !self.counted_singly.contains(range));
+        for range in Vec::from_iter(quick.filter_map(|id| self.obs.range(*id).cloned())) {
             let nodes = self.choose_nodes(&range).unwrap_or_default();
             replicas.extend(nodes.into_iter().map(|node| (range.range_id, node)));
         }
@@ -74,7 +76,7 @@ impl Counter<'_> {
         let rows = match self.fetch_counts(&Query::RowCountsOf(replicas.clone()), &nodes, ranges.len()).await
         {
             Ok(rows) if rows.iter().map(|row| &row.node_id).eq(replicas.iter().map(|(_, node)| node)) => rows,
-            Ok(_) | Err(Skip::Unsupported) => {
+            Ok(_) | Err(Failure::Unsupported) => {
                 self.batches.is_unsupported = true;
                 return;
             }

@@ -11,11 +11,13 @@ mod summary;
 mod suspicion;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::{BoxFuture, Either, Shared, select};
 use jiff::{SignedDuration, Timestamp};
 
 use self::batch::Batches;
@@ -26,19 +28,24 @@ use crate::comparison::{
     Comparison, Counts, Crash, Effort, find_short, live_voters, needed_for_quorum, sample_first,
     series_ranges,
 };
+use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::ports::distance::unless_silent_on;
-use crate::ports::{DecommissionControl, Ports};
+use crate::ports::{Clock, DecommissionControl, Ports};
 use crate::rows::{Query, RangeRow, Rows};
 use crate::topology::{Address, NodeId, RangeId};
 use crate::util::time::later;
 
-/// The deadline of one read, even in a comparison of all ranges.
-const READ_DEADLINE: SignedDuration = SignedDuration::from_secs(60);
+/// A source of facts has its own deadline, which the user configures. This one only ends a read that ignores it.
+const READ_DEADLINE: SignedDuration = SignedDuration::from_mins(20);
 const RETENTIONS_DEADLINE: SignedDuration = SignedDuration::from_secs(2);
 
 /// The most round trips that are added to the time for counting, and again to that for settling.
 const MOST_ROUND_TRIPS: i32 = 40;
+/// A comparison of all ranges lists them again if it has taken this long, because clients create tables.
+const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
+/// The most attempts at a list, and at a range whose replicas keep moving.
+const TRIES: usize = 3;
 const REPLICA_QUERIES: [Query; 4] = [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges];
 
 /// The arguments of a comparison.
@@ -50,9 +57,13 @@ pub struct Compare<'a> {
     pub effort: Effort,
     /// The previous comparison for the same change. Its differences stand until a count refutes them.
     pub earlier: Option<&'a Comparison>,
+    /// The ranges to count first, because they have refused a change.
+    pub doubted: &'a [RangeId],
     /// Gets the number of ranges that were counted, and the number of all.
-    pub on_progress: &'a mut (dyn FnMut(usize, usize) + Send),
+    pub on_progress: OnProgress<'a>,
 }
+
+type OnProgress<'a> = &'a mut (dyn FnMut(usize, usize) + Send);
 
 /// The result of comparing one range so far.
 enum Standing {
@@ -67,6 +78,7 @@ enum Skip {
     Unsettled,
     Behind,
     Failed,
+    Halted,
     Quorum,
     Unsupported,
     TooFewReplicas,
@@ -78,6 +90,8 @@ struct Counter<'a> {
     /// The latest view of the nodes and the ranges.
     obs: Observation,
     effort: Effort,
+    /// The ranges that come first. Each has its place in that order.
+    doubted: BTreeMap<RangeId, usize>,
     /// The end of the time for the first pass, and afterwards of that for settling.
     until: Option<Timestamp>,
     round_trip: SignedDuration,
@@ -88,10 +102,18 @@ struct Counter<'a> {
     needed_for_quorum: BTreeSet<NodeId>,
     /// The nodes that were left out of a range that was compared.
     left_out: BTreeSet<NodeId>,
-    last_error: String,
-    /// A node may have crashed or be frozen, so nothing more is counted.
-    is_halted: bool,
+    absent: BTreeSet<NodeId>,
+    /// The ranges whose replicas are counted in a statement each.
+    counted_singly: BTreeSet<RangeId>,
+    /// The error of each range whose last count has failed.
+    errors: BTreeMap<RangeId, String>,
+    has_counted: bool,
+    time_for_all: Option<SignedDuration>,
+    /// The reason why nothing more is counted: a node may have crashed or be frozen.
+    halted_by: Option<String>,
     crashes: Vec<Crash>,
+    /// Yields the members that have gone down since the start. Only a proof watches them.
+    fallen: Shared<BoxFuture<'a, Vec<NodeId>>>,
 }
 
 impl<'a> Compare<'a> {
@@ -100,74 +122,91 @@ impl<'a> Compare<'a> {
         Box::pin(self.run_after(obs, SignedDuration::ZERO))
     }
 
+    /// Lists the ranges through a gateway first. That takes its time from that for the counts.
+    pub(super) async fn run_through(self, gateway: &Address) -> Comparison {
+        let clock = &*self.ports.clock;
+        let began = clock.now();
+        let patience = self.effort.time_to_count().unwrap_or(READ_DEADLINE).unsigned_abs();
+
+        match unless_silent_on(clock, patience, observe_replicas(self.ports, gateway)).await {
+            Some(Ok(obs)) => self.run_after(&obs, clock.now().duration_since(began)).await,
+            Some(Err(why)) => Comparison::not_begun(format!("the ranges are unknown: {why}"), self.earlier),
+            None => Comparison::not_begun(
+                "the ranges could not be listed in time, so run status --rows",
+                self.earlier,
+            ),
+        }
+    }
+
     async fn run_after(self, obs: &Observation, listing_took: SignedDuration) -> Comparison {
         if let Some(why) = obs.ranges.why_unknown() {
             return Comparison::not_begun(format!("the ranges are unknown: {why}"), self.earlier);
         }
 
-        let mut counter = Counter::new(self.ports, obs, self.effort);
-        counter.measure_round_trip().await;
-        let spent = without_round_trip(listing_took, counter.round_trip * REPLICA_QUERIES.len() as i32);
-        counter.until = self.effort.time_to_count().map(|time| later(counter.now(), time - spent));
+        let mut counter = Counter::new(self.ports, obs, self.effort, self.doubted);
+        let mut watch = counter.fallen.clone().fuse();
+        let mut comparing = pin!(async move {
+            counter.measure_round_trip().await;
+            if let Some(earlier) = self.earlier {
+                counter.keep_differences_of(earlier);
+            }
 
-        if let Some(earlier) = self.earlier {
-            counter.keep_differences_of(earlier);
-        }
-        counter.count_all(self.on_progress).await;
-        counter.settle_suspicions(self.control).await;
-        let expiring = counter.read_expiring_ranges().await;
+            let began = counter.now();
+            counter.count_first_pass(listing_took, self.on_progress).await;
+            let control = self.control.shared();
+            counter.settle_suspicions(control.clone()).await;
+            if self.effort.counts_all() {
+                counter.count_new_ranges(began, self.on_progress).await;
+                counter.settle_suspicions(control).await;
+            }
 
-        let mut comparison = counter.into_comparison();
-        for replica in &mut comparison.short {
-            replica.has_retention = expiring.contains(&replica.range);
-        }
-        comparison
+            counter.heed_watch();
+            let expiring = counter.read_expiring_ranges().await;
+            counter.into_comparison(&expiring)
+        });
+
+        // The watch must run all the time, because its open query keeps others from a connection.
+        poll_fn(|cx| {
+            let _ = watch.poll_unpin(cx);
+            comparing.as_mut().poll(cx)
+        })
+        .await
     }
 }
 
-/// Lists the time-series ranges through a gateway, and compares the rows of their replicas. The listing takes
-/// its time from that for the counts.
-pub(super) async fn compare_through_gateway(
-    ports: &Ports,
-    gateway: &Address,
-    effort: Effort,
-    earlier: Option<&Comparison>,
-) -> Comparison {
-    let began = ports.clock.now();
-    let patience = effort.time_to_count().unwrap_or(READ_DEADLINE).unsigned_abs();
-    let Some(obs) = unless_silent_on(&*ports.clock, patience, observe_replicas(ports, gateway)).await else {
-        return Comparison::not_begun(
-            "the ranges could not be listed in time, so run status --rows",
-            earlier,
-        );
-    };
-
-    let listing_took = ports.clock.now().duration_since(began);
-    let control = async { ports.control.clone() }.boxed();
-    Compare { ports, control, effort, earlier, on_progress: &mut |_, _| {} }
-        .run_after(&obs, listing_took)
-        .await
-}
-
 impl<'a> Counter<'a> {
-    fn new(ports: &'a Ports, obs: &Observation, effort: Effort) -> Self {
+    fn new(ports: &'a Ports, obs: &'a Observation, effort: Effort, doubted: &[RangeId]) -> Self {
+        let fallen = match effort {
+            Effort::Proof => aftermath::await_fall(ports, obs).boxed(),
+            _ => pending().boxed(),
+        };
+
+        // A range counts as skipped for lack of time until it is compared.
+        let standings = BTreeMap::from_iter(
+            series_ranges(obs).map(|range| (range.range_id, Standing::Skipped(Skip::NoTime))),
+        );
+        let places = doubted.iter().enumerate().rev().map(|(place, range)| (*range, place));
+
         Self {
             ports,
             obs: obs.clone(),
             effort,
+            doubted: places.filter(|(range, _)| standings.contains_key(range)).collect(),
             until: effort.time_to_count().map(|time| later(ports.clock.now(), time)),
             round_trip: SignedDuration::ZERO,
             round_trips_left: MOST_ROUND_TRIPS,
             batches: Batches::default(),
-            // A range counts as skipped for lack of time until it is compared.
-            standings: series_ranges(obs)
-                .map(|range| (range.range_id, Standing::Skipped(Skip::NoTime)))
-                .collect(),
+            standings,
             needed_for_quorum: needed_for_quorum(obs),
             left_out: BTreeSet::new(),
-            last_error: String::new(),
-            is_halted: false,
+            absent: BTreeSet::new(),
+            counted_singly: BTreeSet::new(),
+            errors: BTreeMap::new(),
+            has_counted: false,
+            time_for_all: None,
+            halted_by: None,
             crashes: Vec::new(),
+            fallen: fallen.shared(),
         }
     }
 
@@ -217,37 +256,102 @@ impl<'a> Counter<'a> {
         self.until.is_some_and(|until| self.now() >= until)
     }
 
-    /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
-    /// node may have crashed (`is_halted`), all remaining ranges are skipped for that reason.
-    async fn count_all(&mut self, on_progress: &mut (dyn FnMut(usize, usize) + Send)) {
+    fn is_halted(&self) -> bool {
+        self.halted_by.is_some()
+    }
+
+    /// Returns `true` if the comparison needs an answer for this range, so that a failure refuses the change.
+    fn insists_on(&self, range: RangeId) -> bool {
+        self.effort.counts_all() || self.doubted.contains_key(&range)
+    }
+
+    async fn count_first_pass(&mut self, listing_took: SignedDuration, on_progress: OnProgress<'_>) {
+        // One doubted range is enough to refuse the change again, and it may take longer than a whole sample.
+        if !self.doubted.is_empty() {
+            self.until = None;
+            let first = Vec::from_iter(self.uncounted_ranges().into_iter().take(1));
+            self.count_each(&first, &mut |_, _| {}).await;
+        }
+
+        let began = self.now();
+        let spent = without_round_trip(listing_took, self.round_trip * REPLICA_QUERIES.len() as i32);
+        self.until = self.effort.time_to_count().map(|time| later(began, time - spent));
+
+        let ranges = self.uncounted_ranges();
+        self.count_each(&ranges, on_progress).await;
+
+        let left = self.standings.values().filter(|standing| standing.is_uncounted()).count();
+        if left > 0 {
+            let counted = ranges.len().saturating_sub(left);
+            self.time_for_all = extrapolate(self.now().duration_since(began), counted, self.standings.len());
+        }
+    }
+
+    /// Returns the ranges that no count has reached, in the order in which they are to be counted.
+    fn uncounted_ranges(&self) -> Vec<RangeId> {
         let mut order = sample_first(&self.obs);
-        order.retain(|range| !matches!(self.standings.get(range), Some(Standing::Differs(_))));
-        let mut uncounted = order.as_slice();
-        for (index, range) in order.iter().enumerate() {
-            if index + uncounted.len() == order.len() {
-                self.begin_batch(&mut uncounted).await;
+        order.retain(|range| self.standings.get(range).is_some_and(Standing::is_uncounted));
+        order.sort_by_key(|range| self.doubted.get(range).copied().unwrap_or(usize::MAX));
+        order
+    }
+
+    /// Counts the ranges that have been created or split off during the comparison.
+    async fn count_new_ranges(&mut self, began: Timestamp, on_progress: OnProgress<'_>) {
+        let mut is_list_current = self.now().duration_since(began) < LIST_LASTS;
+        for _ in 0..TRIES {
+            is_list_current = is_list_current || self.is_halted() || self.observe_again().await;
+        }
+        if !is_list_current {
+            self.halt("the ranges could not be listed again, so new ones may have been missed".to_owned());
+        }
+
+        for range in series_ranges(&self.obs) {
+            self.standings.entry(range.range_id).or_insert(Standing::Skipped(Skip::NoTime));
+        }
+        self.count_each(&self.uncounted_ranges(), on_progress).await;
+    }
+
+    /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
+    /// node may have crashed, the remaining ranges stay uncounted.
+    async fn count_each(&mut self, ranges: &[RangeId], on_progress: OnProgress<'_>) {
+        let mut unbatched = ranges;
+        for (index, range) in ranges.iter().enumerate() {
+            if index + unbatched.len() == ranges.len() {
+                self.begin_batch(&mut unbatched).await;
                 self.count_ahead(&self.batches.differing()).await;
             }
-            let mut result = self.judge(*range).await;
 
-            // A replica may have moved since the ranges were listed.
-            if matches!(result, Err(Skip::Failed))
-                && !self.is_halted
-                && self.has_other_voters_now(*range).await
-            {
-                result = self.judge(*range).await;
-            }
+            let standing = match self.judge_with_retries(*range).await {
+                Err(Skip::NoTime) => return,
+                Err(_) if self.is_halted() => return self.skip_uncounted(Skip::Halted),
+                Err(Skip::Unsupported) => return self.skip_uncounted(Skip::Unsupported),
+                result => result.unwrap_or_else(Standing::Skipped),
+            };
+            // Its table may have been dropped meanwhile.
+            self.standings.entry(*range).and_modify(|earlier| *earlier = standing);
 
-            if let Err(skip) = result
-                && (matches!(skip, Skip::Unsupported | Skip::NoTime) || self.is_halted)
-            {
-                self.standings
-                    .extend(order.iter().skip(index).map(|range| (*range, Standing::Skipped(skip))));
-                return;
-            }
-            self.standings.insert(*range, result.unwrap_or_else(Standing::Skipped));
-            on_progress(index + 1, order.len());
+            let all = self.standings.len();
+            on_progress(all.saturating_sub(ranges.len() - index - 1), all);
         }
+    }
+
+    fn skip_uncounted(&mut self, skip: Skip) {
+        for standing in self.standings.values_mut().filter(|standing| standing.is_uncounted()) {
+            *standing = Standing::Skipped(skip);
+        }
+    }
+
+    /// Judges a range again if its count has failed because a replica has moved since the ranges were listed.
+    async fn judge_with_retries(&mut self, range: RangeId) -> Result<Standing, Skip> {
+        let mut result = self.judge(range).await;
+        for _ in 1..TRIES {
+            let has_failed = matches!(result, Err(Skip::Failed)) && !self.is_halted();
+            if !has_failed || !self.has_other_voters_now(range).await {
+                break;
+            }
+            result = self.judge(range).await;
+        }
+        result
     }
 
     async fn has_other_voters_now(&mut self, range: RangeId) -> bool {
@@ -259,7 +363,13 @@ impl<'a> Counter<'a> {
 
     async fn judge(&mut self, id: RangeId) -> Result<Standing, Skip> {
         // The range may have disappeared since it was listed.
-        let range = self.obs.range(id).cloned().ok_or(Skip::TooFewReplicas)?;
+        let range = self.obs.range(id).filter(|_| self.standings.contains_key(&id));
+        let range = range.cloned().ok_or(Skip::TooFewReplicas)?;
+
+        let holders = range.replicas.iter().filter_map(|store| self.obs.node_of_store(*store));
+        let down = holders.filter(|node| node.is_healthy() != Fact::Known(true));
+        self.absent.extend(down.map(|node| node.id));
+
         let nodes = self.choose_nodes(&range)?;
 
         let first = self.count(id, &nodes).await?;
@@ -273,20 +383,29 @@ impl<'a> Counter<'a> {
         Ok(if suspicion.is_refuted() { Standing::Equal } else { Standing::Differs(suspicion) })
     }
 
-    /// Reads the nodes and the ranges again. Keeps the earlier view if no new one can be read.
-    async fn observe_again(&mut self) {
+    /// Reads the nodes and the ranges again. Keeps the earlier view, and returns `false`, if no new one can be
+    /// read.
+    async fn observe_again(&mut self) -> bool {
         self.allow_round_trips(REPLICA_QUERIES.len() as i32);
-        if let Some(obs) = self.read_in_time(observe_replicas(self.ports, &self.obs.gateway)).await
-            && obs.ranges.known().is_some()
-            && obs.membership.known().is_some()
-        {
-            self.needed_for_quorum = needed_for_quorum(&obs);
-            self.obs = obs;
+        let Some(Ok(obs)) = self.read_in_time(observe_replicas(self.ports, &self.obs.gateway)).await else {
+            return false;
+        };
+
+        if self.effort == Effort::Proof {
+            self.halt_for_fallen(&aftermath::find_fallen(&self.obs, &obs));
         }
+
+        let ranges = BTreeSet::from_iter(series_ranges(&obs).map(|range| range.range_id));
+        self.standings.retain(|range, _| ranges.contains(range));
+
+        self.needed_for_quorum = needed_for_quorum(&obs);
+        self.obs = obs;
+        true
     }
 
     async fn read_expiring_ranges(&self) -> BTreeSet<RangeId> {
-        if self.is_halted || !self.standings.values().any(|standing| matches!(standing, Standing::Differs(_)))
+        if self.is_halted()
+            || !self.standings.values().any(|standing| matches!(standing, Standing::Differs(_)))
         {
             return BTreeSet::new();
         }
@@ -307,12 +426,40 @@ impl<'a> Counter<'a> {
     }
 }
 
-async fn observe_replicas(ports: &Ports, gateway: &Address) -> Observation {
+impl Standing {
+    fn is_uncounted(&self) -> bool {
+        matches!(self, Self::Skipped(Skip::NoTime))
+    }
+
+    fn suspicion(&self) -> Option<&Suspicion> {
+        match self {
+            Self::Differs(suspicion) => Some(suspicion),
+            Self::Equal | Self::Skipped(_) => None,
+        }
+    }
+}
+
+/// Fails unless all queries succeed, because a range whose holders are unknown would look as if it had none.
+async fn observe_replicas(ports: &Ports, gateway: &Address) -> Result<Observation, String> {
     let mut replies = Vec::new();
     for query in REPLICA_QUERIES {
-        replies.push(fetch_reply(&*ports.facts, gateway, query).await);
+        let reply = fetch_reply(&*ports.facts, gateway, query).await;
+        reply.result.as_ref().map_err(Clone::clone)?;
+        replies.push(reply);
     }
-    Observation::build(gateway, &replies, BTreeMap::new())
+
+    let obs = Observation::build(gateway, &replies, BTreeMap::new());
+    match obs.ranges.why_unknown().or(obs.membership.why_unknown()) {
+        Some(why) => Err(why.to_owned()),
+        None => Ok(obs),
+    }
+}
+
+/// Returns the time for `wanted` ranges, if `counted` ranges have taken `took`. With none, the first was under
+/// way.
+pub(super) fn extrapolate(took: SignedDuration, counted: usize, wanted: usize) -> Option<SignedDuration> {
+    let seconds = took.as_secs_f64() * wanted as f64 / counted.max(1) as f64;
+    SignedDuration::try_from_secs_f64(seconds.ceil()).ok()
 }
 
 fn are_all_equal(counts: &Counts) -> bool {
@@ -332,4 +479,10 @@ pub(super) async fn until_deadline<T>(
         Either::Left((result, _)) => Some(result),
         Either::Right(_) => None,
     }
+}
+
+/// Waits beside other work until a time. A simulated clock would not end its wait if that work advances it.
+pub(super) async fn await_time(clock: &dyn Clock, time: Timestamp) {
+    let mut timer = clock.await_deadline(time);
+    poll_fn(|cx| if clock.now() >= time { Poll::Ready(()) } else { timer.as_mut().poll(cx) }).await;
 }

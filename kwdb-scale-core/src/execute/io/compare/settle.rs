@@ -1,15 +1,17 @@
-//! Counts the ranges with a suspicion again, until each is confirmed or refuted, or the time is up.
+//! Counts the ranges with a suspicion again, until each is confirmed or refuted.
+//!
+//! A sample ends when its time is up. A comparison of all ranges gives up only the suspicions whose rounds lead
+//! nowhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all};
 use jiff::{SignedDuration, Timestamp};
 
 use super::suspicion::Suspicion;
-use super::{Counter, MOST_ROUND_TRIPS, Skip, Standing, until_deadline};
-use crate::comparison::{Counts, find_short, take_turns};
+use super::{Counter, MOST_ROUND_TRIPS, Standing, until_deadline};
+use crate::comparison::{Counts, Effort, find_short, take_turns};
 use crate::fact::Fact;
 use crate::ports::{DecommissionControl, RaftProgress};
 use crate::rows::{Query, RangeRow, Rows};
@@ -30,35 +32,57 @@ const MARGIN: SignedDuration = SignedDuration::from_secs(1);
 type Control<'a> = Shared<BoxFuture<'a, Arc<dyn DecommissionControl>>>;
 
 impl Counter<'_> {
-    pub(super) async fn settle_suspicions(&mut self, control: BoxFuture<'_, Arc<dyn DecommissionControl>>) {
+    pub(super) async fn settle_suspicions(&mut self, control: Control<'_>) {
         if self.next_round().is_none() {
             return;
         }
 
-        self.until = Some(later(self.now(), self.effort.time_to_settle()));
+        let usual_end = later(self.now(), self.effort.time_to_settle());
+        let is_patient = self.effort.counts_all() || !self.doubted.is_empty();
+        self.until = (!is_patient).then_some(usual_end);
         self.round_trips_left = MOST_ROUND_TRIPS;
         // A node counts as of its own clock, so one that is behind always lacks the newest rows.
         let least_gap = self.read_max_offset().await.saturating_add(MARGIN);
-        let control = control.shared();
 
         while let Some(begin) = self.next_round()
-            && Some(later(begin, least_gap)) < self.until
+            && self.until.is_none_or(|until| later(begin, least_gap) < until)
         {
             self.ports.clock.sleep_until(begin).await;
             self.run_round(least_gap, control.clone()).await;
+            if is_patient && self.now() >= usual_end {
+                self.give_up_vain_suspicions();
+            }
+        }
+    }
+
+    /// A further short replica of a node that has one changes no verdict. Only a person needs all their tables,
+    /// and settling them would take six times as long as counting them.
+    fn give_up_vain_suspicions(&mut self) {
+        let confirmed =
+            self.standings.values().filter_map(Standing::suspicion).flat_map(Suspicion::confirmed);
+        let short_nodes = BTreeSet::from_iter(confirmed.map(|replica| replica.node));
+
+        let is_vain = |suspicion: &Suspicion| {
+            let adds_nothing = suspicion.open().all(|replica| short_nodes.contains(&replica.node));
+            suspicion.is_hopeless(self.now(), self.effort.time_to_settle())
+                || (adds_nothing && self.effort != Effort::Full)
+        };
+        let vain = self.open_suspicions().filter(|(_, suspicion)| is_vain(suspicion));
+        for range in Vec::from_iter(vain.map(|(range, _)| range)) {
+            if let Some(suspicion) = self.suspicion_mut(range) {
+                suspicion.is_given_up = true;
+            }
         }
     }
 
     fn next_round(&self) -> Option<Timestamp> {
         let due = self.open_suspicions().map(|(_, suspicion)| suspicion.due).min()?;
-        (!self.is_halted).then(|| due.max(self.now()))
+        (!self.is_halted()).then(|| due.max(self.now()))
     }
 
     fn open_suspicions(&self) -> impl Iterator<Item = (RangeId, &Suspicion)> {
-        self.standings.iter().filter_map(|(range, standing)| match standing {
-            Standing::Differs(suspicion) if suspicion.open().next().is_some() => Some((*range, suspicion)),
-            _ => None,
-        })
+        let all = self.standings.iter().filter_map(|(range, standing)| Some((*range, standing.suspicion()?)));
+        all.filter(|(_, suspicion)| !suspicion.is_given_up && suspicion.open().next().is_some())
     }
 
     fn suspicion_mut(&mut self, range: RangeId) -> Option<&mut Suspicion> {
@@ -106,7 +130,7 @@ impl Counter<'_> {
 
         let gap = to_half_second(least_gap.max(self.now().duration_since(pass_began).min(LONGEST_PASS)));
         for (first_counts, counted_at) in batches {
-            if self.is_halted {
+            if self.is_halted() {
                 return;
             }
             self.ports.clock.sleep_until(later(counted_at, gap)).await;
@@ -130,10 +154,7 @@ impl Counter<'_> {
 
     async fn count_suspects(&mut self, id: RangeId) -> Option<(RangeRow, Counts)> {
         // The table has been dropped, or the range merged into another.
-        let Some(range) = self.obs.range(id).cloned() else {
-            self.standings.insert(id, Standing::Skipped(Skip::TooFewReplicas));
-            return None;
-        };
+        let range = self.obs.range(id).cloned()?;
 
         let mut needed = self.suspicion_mut(id)?.counted.clone();
         needed.retain(|node| self.obs.nodes.get(node).is_some_and(|node| node.holds(&range)));

@@ -17,6 +17,9 @@ const CONFIRMATIONS: u32 = 3;
 /// on different parts of one.
 const ROUND: SignedDuration = SignedDuration::from_millis(5330);
 
+/// A suspicion is given up only after this many rounds that have led nowhere, however long they take.
+const LEAST_VAIN_ROUNDS: u32 = 3;
+
 /// The replicas of one range that were short in its last count.
 #[derive(Clone, Debug)]
 pub(super) struct Suspicion {
@@ -24,7 +27,10 @@ pub(super) struct Suspicion {
     /// The nodes of that count. A count without one of them cannot refute it.
     pub(super) counted: Vec<NodeId>,
     pub(super) due: Timestamp,
+    pub(super) is_given_up: bool,
     failures: u32,
+    /// The number of rounds that have not brought it closer to a confirmation, and the start of the first.
+    vain_rounds: Option<(u32, Timestamp)>,
     /// The index that the leader had committed at its last report.
     committed: Option<u64>,
 }
@@ -40,7 +46,15 @@ impl Suspicion {
     /// The first round is due at once, because it clears most differences that came from concurrent writes.
     pub(super) fn new(short: Vec<ShortReplica>, counted: Vec<NodeId>, now: Timestamp) -> Self {
         let suspects = short.into_iter().map(Suspect::new).collect();
-        Self { suspects, counted, due: now, failures: 0, committed: None }
+        Self {
+            suspects,
+            counted,
+            due: now,
+            is_given_up: false,
+            failures: 0,
+            vain_rounds: None,
+            committed: None,
+        }
     }
 
     pub(super) fn is_refuted(&self) -> bool {
@@ -62,8 +76,17 @@ impl Suspicion {
     /// Returns the number of rounds that may still be needed, or have been in vain. The ranges with the
     /// fewest come first, so that some are settled even if the time does not suffice for all.
     pub(super) fn rounds_to_go(&self) -> u32 {
-        let confirmations = self.suspects.iter().map(|suspect| suspect.confirmations).min();
-        CONFIRMATIONS.saturating_sub(confirmations.unwrap_or_default()) + self.failures
+        CONFIRMATIONS.saturating_sub(self.confirmations()) + self.failures
+    }
+
+    fn confirmations(&self) -> u32 {
+        self.suspects.iter().map(|suspect| suspect.confirmations).min().unwrap_or_default()
+    }
+
+    /// Returns `true` if its counts have kept failing, or a replica has been catching up, for `patience`.
+    pub(super) fn is_hopeless(&self, now: Timestamp, patience: SignedDuration) -> bool {
+        self.vain_rounds
+            .is_some_and(|(rounds, since)| rounds >= LEAST_VAIN_ROUNDS && now >= later(since, patience))
     }
 
     pub(super) fn has_survived_a_round(&self) -> bool {
@@ -85,6 +108,7 @@ impl Suspicion {
 
     /// Keeps only the replicas that are `short` in the round that `began` at that time.
     pub(super) fn note_round(&mut self, short: Vec<ShortReplica>, counted: Vec<NodeId>, began: Timestamp) {
+        let confirmations = self.confirmations();
         let earlier = std::mem::take(&mut self.suspects);
         for replica in short {
             let same = earlier.iter().find(|suspect| suspect.replica.node == replica.node).cloned();
@@ -96,13 +120,22 @@ impl Suspicion {
             self.suspects.push(suspect);
         }
 
+        if self.confirmations() <= confirmations {
+            self.note_vain_round(began);
+        }
         self.counted = counted;
         self.due = later(began, ROUND);
     }
 
     pub(super) fn note_failure(&mut self, now: Timestamp) {
         self.failures += 1;
+        self.note_vain_round(now);
         self.due = later(now, ROUND);
+    }
+
+    fn note_vain_round(&mut self, at: Timestamp) {
+        let (rounds, _) = self.vain_rounds.get_or_insert((0, at));
+        *rounds += 1;
     }
 }
 
