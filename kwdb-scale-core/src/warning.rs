@@ -96,6 +96,9 @@ pub enum WarningKind {
     RowsUnsettled = 29,
     /// A node that was removed as gone is being recommissioned on its old store.
     NodeWasGone = 30,
+    /// The comparison before the first copy was cut short, or a range could not be counted. So the operation
+    /// copies nothing.
+    RowsNotCompared = 31,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.
     #[serde(other)]

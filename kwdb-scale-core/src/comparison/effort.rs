@@ -41,6 +41,11 @@ impl Effort {
         self != Self::BeforeRepair
     }
 
+    /// Returns `true` if an operation reports its progress, and keeps to the caller's budget meanwhile.
+    pub(crate) fn may_take_long(self) -> bool {
+        matches!(self, Self::Proof | Self::Preview)
+    }
+
     pub(crate) fn counts_all(self) -> bool {
         self.time_to_count().is_none()
     }

@@ -139,6 +139,23 @@ impl Comparison {
         Some(Warning::new(WarningKind::RowsUnsettled, text))
     }
 
+    /// Warns of the ranges that had to be compared, and were not. A crash has a warning of its own.
+    pub(crate) fn warning_of_gaps(&self, effort: Effort) -> Option<Warning> {
+        let text = match self.describe_cut(effort) {
+            _ if !self.crashes.is_empty() => return None,
+            Some(cut) => cut,
+            None if self.failed.is_empty() => return None,
+            None => describe_failures(&self.failed),
+        };
+        Some(Warning::new(WarningKind::RowsNotCompared, text))
+    }
+
+    /// Says why a proof is no result. Returns `None` if it has reached its end, and for any other effort.
+    pub(crate) fn describe_cut(&self, effort: Effort) -> Option<String> {
+        let why = self.cut_short_by.as_ref().filter(|_| effort == Effort::Proof)?;
+        Some(format!("the comparison of time-series rows was cut short: {why}"))
+    }
+
     /// Returns the ranges that would refuse a change, those with the best evidence first.
     #[doc(hidden)]
     pub fn doubted_ranges(&self) -> Vec<RangeId> {

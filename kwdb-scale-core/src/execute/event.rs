@@ -347,6 +347,16 @@ pub enum Progress {
         /// The warning.
         warning: Warning,
     },
+    /// The rows of all time-series ranges are being compared, before the operation copies any. Sent every two
+    /// seconds.
+    Comparing {
+        /// The ranges that were counted. Once that is all of them, those with a difference are counted again.
+        counted: usize,
+        /// The number of time-series ranges.
+        of: usize,
+        /// Estimate of the time until all are counted.
+        eta: Option<SignedDuration>,
+    },
 }
 
 impl Progress {

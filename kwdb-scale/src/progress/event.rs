@@ -60,8 +60,8 @@ pub struct Snapshot {
     /// The number of ranges on new nodes, and their number once the spread is even.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<(u64, u64)>,
-    /// The time at which a step last ended or data last moved, or else its start. `None` if an older release
-    /// runs it.
+    /// The time at which a step last ended, data last moved or rows were last compared, or else its start.
+    /// `None` if an older release runs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_progress: Option<Timestamp>,
     /// The estimated time until the replicas have moved, if known.
@@ -149,6 +149,7 @@ impl Snapshot {
                 self.is_upper_bound = *is_upper_bound;
             }
             Progress::Waiting { waiting_for, .. } => self.waiting_for = Some(waiting_for.clone()),
+            Progress::Comparing { .. } => self.waiting_for = Some(progress.to_string()),
             Progress::Ended { end } => {
                 self.waiting_for = None;
                 self.end = Some(end.clone());
@@ -177,7 +178,8 @@ impl Snapshot {
     /// Returns `true` if the event ends a step, or shows that data has moved.
     fn is_advanced_by(&self, progress: &Progress) -> bool {
         match progress {
-            Progress::StepDone { .. } => true,
+            // Each count has a deadline, so a comparison cannot stall.
+            Progress::StepDone { .. } | Progress::Comparing { .. } => true,
             Progress::Replicas { left, .. } => self.replicas.is_some_and(|(before, _)| *left < before),
             Progress::Spread { ranges, .. } => self.spread.is_some_and(|(before, _)| *ranges > before),
             _ => false,

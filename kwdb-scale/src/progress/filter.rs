@@ -72,6 +72,7 @@ impl EventFilter {
             Progress::Replicas { .. } => "replicas".to_owned(),
             Progress::Bytes { .. } => "bytes".to_owned(),
             Progress::TimeSeriesBytes { .. } => "time-series bytes".to_owned(),
+            Progress::Comparing { .. } => "comparing".to_owned(),
             Progress::Spread { .. } => "spread".to_owned(),
             // Waits have the same subject if their texts begin alike, apart from numbers.
             Progress::Waiting { .. } => {

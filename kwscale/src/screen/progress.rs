@@ -159,7 +159,9 @@ impl TerminalDisplay {
             Progress::Acting {
                 act: Act::Install { action: InstallAction::Programs { .. } | InstallAction::Image { .. }, .. },
             } if self.bytes.is_some() => self.activity = None,
-            Progress::Acting { .. } | Progress::Waiting { .. } => self.set_activity(text, columns),
+            Progress::Acting { .. } | Progress::Waiting { .. } | Progress::Comparing { .. } => {
+                self.set_activity(text, columns)
+            }
             Progress::Ended { .. } => return self.bar.finish_and_clear(),
             // Skip the note of the last step: the result, printed next, includes it.
             Progress::StepDone { step, .. } if *step == self.steps => {}

@@ -1,5 +1,6 @@
 //! The driver, which performs the machine's outputs through the ports, and reports the results as inputs.
 
+use std::future::pending;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -14,20 +15,19 @@ use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
 
 use super::canceller::Canceller;
-use super::compare::{Compare, until_deadline};
+use super::compare::{RunningComparison, await_time};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
 use super::perform::{perform_act, perform_poll};
 use super::recorder::Recorder;
 use super::watch::{recommission_through_any, unless_emergency};
-use crate::comparison::{Comparison, Effort};
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
-use crate::execute::machine::{Extension, Input, Machine, Output};
+use crate::execute::machine::{CompareOrder, Extension, Input, Machine, Output};
 use crate::execute::moves::requests::Running;
 use crate::installation::Advanced;
 use crate::journal::{Act, ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
-use crate::topology::{Address, NodeId};
+use crate::topology::NodeId;
 use crate::util::time::later;
 use crate::words::panic_message;
 
@@ -65,6 +65,7 @@ pub(super) struct Driver {
     recorder: Recorder,
     requests: Running,
     hook: RunningHook,
+    comparison: Option<RunningComparison>,
     /// The machine's position, with its span.
     span: Option<((usize, &'static str), Span)>,
 }
@@ -83,6 +84,7 @@ impl Driver {
             lock,
             requests: Running::default(),
             hook: RunningHook::default(),
+            comparison: None,
             span: None,
         }
     }
@@ -121,6 +123,8 @@ impl Driver {
         let budget_ends = later(self.now(), SignedDuration::try_from(budget).unwrap_or(SignedDuration::MAX));
         loop {
             let output = self.machine.next_output(self.now());
+            self.comparison.take_if(|_| !self.machine.is_comparing());
+
             let span = self.current_span();
             if let ControlFlow::Break(advance) = self.perform(output, budget_ends).instrument(span).await {
                 return advance;
@@ -166,9 +170,7 @@ impl Driver {
                 select(pin!(self.canceller.wait_for_request()), poll_fn(|cx| self.hook.poll(cx))).await;
             }
 
-            Output::Compare { gateway, effort, earlier, pause_at } => {
-                self.compare(&gateway, effort, earlier.as_deref(), pause_at).await;
-            }
+            Output::Compare(order) => return self.compare(&order, budget_ends).await,
             Output::Listen => self.report_hook_end_and_requests(),
             Output::MakeWay => self.undo_others().await,
             Output::Yield => self.report(Input::Event(Event::Woke)),
@@ -276,33 +278,46 @@ impl Driver {
         self.report(input);
     }
 
-    /// Compares the rows of time-series replicas, and passes the result to the state machine. If `pause_at`
-    /// or a request such as Ctrl-C comes first, abandons the comparison and only wakes the state machine.
-    async fn compare(
-        &mut self,
-        gateway: &Address,
-        effort: Effort,
-        earlier: Option<&Comparison>,
-        pause_at: Option<Timestamp>,
-    ) {
-        let comparing = async {
-            let ports = &self.ports;
-            let control = async { ports.control.clone() }.boxed();
-            let on_progress = &mut |_, _| {};
-            let comparing =
-                Compare { ports, control, effort, earlier, doubted: &[], on_progress }.run_through(gateway);
-            match pause_at {
-                Some(pause_at) => until_deadline(&self.ports, pause_at, comparing).await,
-                None => Some(comparing.await),
+    /// Compares the rows of time-series replicas, and passes the result to the state machine. If the time of a
+    /// pause or a request such as Ctrl-C comes first, only wakes the state machine. A long comparison also does
+    /// that for each report, and at the end of the budget.
+    async fn compare(&mut self, order: &CompareOrder, budget_ends: Timestamp) -> ControlFlow<Advance> {
+        let running = self.comparison.get_or_insert_with(|| RunningComparison::start(&self.ports, order));
+        let is_long = order.effort.may_take_long();
+        let slice_ends = is_long.then(|| running.next_report().min(budget_ends));
+        let wake_at = [order.pause_at, slice_ends].into_iter().flatten().min();
+
+        let timer = async {
+            match wake_at {
+                Some(time) => await_time(&*self.ports.clock, time).await,
+                None => pending().await,
             }
         };
-
-        let comparing = self.requests.drive_during(comparing);
-        let input = match select(pin!(self.canceller.wait_for_request()), pin!(comparing)).await {
-            Either::Right((Some(comparison), _)) => Input::Compared(comparison),
-            _ => Input::Event(Event::Woke),
+        let interruption = async {
+            select(pin!(self.canceller.wait_for_request()), pin!(timer)).await;
         };
-        self.report(input);
+        let finished =
+            match select(pin!(self.requests.drive_during(running.finish())), pin!(interruption)).await {
+                Either::Left((comparison, _)) => Some(comparison),
+                Either::Right(_) => None,
+            };
+
+        let now = self.ports.clock.now();
+        if let Some(comparison) = finished {
+            self.comparison = None;
+            self.report(Input::Compared(comparison));
+            return ControlFlow::Continue(());
+        }
+
+        if is_long && let Some(progress) = running.report_if_due(now) {
+            self.notify(&progress);
+        }
+        self.report(Input::Event(Event::Woke));
+        if is_long && now >= budget_ends {
+            ControlFlow::Break(Advance::Progress)
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 
     /// Performs an action, and tells the state machine its result and the state of the journal. The guard's
@@ -356,6 +371,7 @@ impl Driver {
         self.recorder.abandon();
         self.listeners.clear();
         self.hook.cancel();
+        self.comparison = None;
         self.requests = Running::default();
         self.span = None;
 

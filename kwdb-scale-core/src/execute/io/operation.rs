@@ -313,7 +313,8 @@ impl Operation {
     }
 
     /// Does work for about `budget`, so that one loop can hold many operations. An action or a hook that the
-    /// operation waits for is finished even if that takes longer; each has its own deadline.
+    /// operation waits for is finished even if that takes longer; each has its own deadline. The comparison of
+    /// all time-series rows keeps to the budget, and the next call continues it.
     ///
     /// If a port panics, the operation stops with
     /// [`StopReason::Panicked`](crate::execute::StopReason::Panicked).

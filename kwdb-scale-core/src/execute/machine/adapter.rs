@@ -41,11 +41,9 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
                 machine.handle(at, Input::Lease(Ok(lease_lapses)));
             }
             Output::Yield => machine.handle(at, Input::Event(Event::Woke)),
-            Output::Compare { .. } => {
-                machine.handle(
-                    at,
-                    Input::Compared(Comparison::not_begun("execute::step cannot count rows", None)),
-                );
+            Output::Compare(_) => {
+                let not_compared = vec!["execute::step cannot count rows".to_owned()];
+                machine.handle(at, Input::Compared(Comparison { not_compared, ..Comparison::default() }));
             }
             Output::StartHook(..) => {
                 let error = "execute::step cannot run hooks; use execute::Operation, or plan without hooks";

@@ -1,5 +1,7 @@
 //! The inputs and outputs of the machine. They wrap [`Event`] and [`Effect`], which cannot gain variants.
 
+use std::sync::Arc;
+
 use jiff::{SignedDuration, Timestamp};
 
 use crate::assess::Assessment;
@@ -9,7 +11,7 @@ use crate::hook::Hook;
 use crate::journal::End;
 use crate::observation::Observation;
 use crate::ports::PortError;
-use crate::topology::{Address, NodeId};
+use crate::topology::{Address, NodeId, RangeId};
 
 /// Something that the driver reports.
 #[derive(Debug)]
@@ -56,17 +58,23 @@ pub(in crate::execute) enum Output {
     AwaitHook,
     /// Undo the operations that block a repair. Then report [`Input::MadeWay`].
     MakeWay,
-    /// Compare the rows of time-series replicas. Then report [`Input::Compared`], or [`Event::Woke`] if a
-    /// request of the caller or the time of a pause comes first.
-    Compare {
-        gateway: Address,
-        effort: Effort,
-        earlier: Option<Box<Comparison>>,
-        pause_at: Option<Timestamp>,
-    },
+    /// Begin or continue to compare the rows of time-series replicas. Then report [`Input::Compared`], or
+    /// [`Event::Woke`] if a request of the caller, the time of a pause or the end of a slice comes first.
+    Compare(CompareOrder),
     /// Let other work run if the budget is used up. Then report [`Event::Woke`].
     Yield,
     End(End),
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::execute) struct CompareOrder {
+    pub gateway: Address,
+    pub effort: Effort,
+    /// The number of time-series ranges in the last list.
+    pub ranges: usize,
+    pub earlier: Option<Arc<Comparison>>,
+    pub doubted: Vec<RangeId>,
+    pub pause_at: Option<Timestamp>,
 }
 
 /// The state of the records that the driver has been given.

@@ -34,7 +34,7 @@ use crate::plan::{Plan, Step};
 use crate::request::NodeRef;
 use crate::topology::{Gateway, RangeId};
 pub use adapter::step;
-pub(super) use io::{Extension, Input, JournalState, Output};
+pub(super) use io::{CompareOrder, Extension, Input, JournalState, Output};
 use outage::Outage;
 use permit::{Permit, Urgency};
 use transition::Transition;
@@ -146,6 +146,10 @@ impl Machine {
         }
     }
 
+    pub(super) fn doubt_ranges(&mut self, ranges: Vec<RangeId>) {
+        self.state.comparisons.doubt(ranges);
+    }
+
     pub(super) fn ignore_streams(&mut self) {
         self.state.record(Record::StreamsIgnored, &mut self.effects);
     }
@@ -173,6 +177,11 @@ impl Machine {
 
     pub(super) fn is_guarding(&self) -> bool {
         !self.state.has_ended() && self.state.is_guarding()
+    }
+
+    /// Returns `false` once the comparison that the driver has begun is no longer wanted.
+    pub(super) fn is_comparing(&self) -> bool {
+        !self.state.has_ended() && self.state.is_comparison_due()
     }
 
     /// Returns `true` if the guard must act on these answers at once.

@@ -4,12 +4,11 @@ use std::mem;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::io::{JournalState, Output};
+use super::io::{CompareOrder, JournalState, Output};
 use super::permit::Urgency;
 use super::{HookState, Machine, Turn, outage};
-use crate::comparison::Effort;
 use crate::execute::event::{Effect, Event, Look, Order, Progress};
-use crate::execute::state::{Occasion, Stage};
+use crate::execute::state::Stage;
 use crate::hook::Hook;
 use crate::journal::Act;
 use crate::util::time::later;
@@ -200,20 +199,26 @@ impl Machine {
         })
     }
 
-    fn due_comparison(&self, at: Timestamp) -> Option<Output> {
-        let state = &self.state;
+    fn due_comparison(&mut self, at: Timestamp) -> Option<Output> {
+        let state = &mut self.state;
         if !state.is_comparison_due() {
             return None;
         }
 
-        // A comparison gets less time if it delays a repair. The one at the end does not.
-        let is_urgent = state.is_repair() && state.comparisons.wanted() != Some(Occasion::End);
-        Some(Output::Compare {
+        // A comparison that may take hours does not count against the time limit of its stage.
+        let effort = state.effort_of_comparison();
+        if effort.may_take_long() {
+            state.timers.restart(at);
+        }
+
+        Some(Output::Compare(CompareOrder {
             gateway: state.gateways(at).first()?.sql_address.clone(),
-            effort: if is_urgent { Effort::Urgent } else { Effort::Usual },
-            earlier: state.comparisons.latest().cloned().map(Box::new),
+            effort,
+            ranges: state.comparisons.series_ranges(),
+            earlier: state.comparisons.latest(),
+            doubted: state.comparisons.doubted_for(effort),
             pause_at: state.ending.pause_time(),
-        })
+        }))
     }
 
     fn may_begin_pending_undo(&self) -> bool {

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
-use crate::comparison::{Comparison, Crash};
+use crate::comparison::{Comparison, Crash, Effort};
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
@@ -573,10 +573,20 @@ impl Transition<'_> {
         for record in self.state.ledger.short_replica_records(&comparison) {
             self.record(record);
         }
-        self.notify(Progress::Detail { text: comparison.to_string() });
 
         let occasion = self.state.comparisons.wanted();
-        self.state.comparisons.finish(comparison.clone());
+        let effort = self.state.effort_of_comparison();
+        self.state.comparisons.finish(comparison.clone(), effort);
+        if effort.may_take_long() {
+            self.state.timers.restart(self.at);
+        }
+
+        let text = comparison.to_string();
+        self.notify(if effort == Effort::Proof {
+            Progress::Note { text }
+        } else {
+            Progress::Detail { text }
+        });
 
         // At the start the checks report short replicas, and at the end the result does.
         if occasion == Some(Occasion::Midway) {
@@ -591,8 +601,10 @@ impl Transition<'_> {
             self.warn(warning);
         }
 
+        self.warn_without_note(comparison.warning_of_gaps(effort));
+
         let crash_warnings = comparison.crashes.iter().map(Crash::warning);
-        match steps::stages::rows::stop_for_crash(self.state, &comparison) {
+        match steps::stages::rows::stop_if_cut_short(self.state, &comparison, effort) {
             // No poll comes first, because it may find no quorum, and blame the network.
             Some(stopped) if matches!(occasion, Some(Occasion::Start | Occasion::Copy)) => {
                 self.warn_without_note(crash_warnings);

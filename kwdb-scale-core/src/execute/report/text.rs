@@ -122,6 +122,13 @@ fn describe_progress(progress: &Progress) -> String {
             format!("time-series: {}{}", if *is_upper_bound { "at most " } else { "" }, size(*left))
         }
         Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
+        Progress::Comparing { counted, of, .. } if counted == of => {
+            format!("comparing rows: {of} of {of} ranges; those with a difference are counted again")
+        }
+        Progress::Comparing { counted, of, eta } => {
+            let eta = eta.map(|eta| format!(", {}", about(eta))).unwrap_or_default();
+            format!("comparing rows: {counted} of {of} ranges{eta}")
+        }
         Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),
         Progress::WaitReason { reason } => format!("waiting: {reason}"),
         Progress::Note { text } | Progress::Detail { text } => text.clone(),

@@ -1,9 +1,13 @@
 //! Remembers when a run compares the rows of time-series replicas. It does so once for each occasion.
 
-use crate::comparison::{Comparison, series_ranges};
+use std::sync::Arc;
+
+use crate::comparison::{Comparison, Effort, series_ranges};
+use crate::fact::Fact;
 use crate::journal::Ledger;
 use crate::observation::Observation;
 use crate::plan::Step;
+use crate::topology::RangeId;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::execute) enum Occasion {
@@ -19,17 +23,33 @@ pub(in crate::execute) enum Occasion {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Comparisons {
-    /// The last list of ranges had time-series ones. `None` before the first list.
-    has_series: Option<bool>,
+    /// The number of time-series ranges in the last list. `None` before the first list.
+    series_ranges: Option<usize>,
     /// Nothing has been copied for a while, so the next mark or join needs a comparison of its own.
     is_outdated: bool,
     /// The change copies no time-series range, or a person wants its repair without a count.
     is_needless: bool,
     wanted: Option<Occasion>,
-    last: Option<(Occasion, Comparison)>,
+    last: Option<Finished>,
+    /// The ranges that have refused an earlier change. They may refuse this one without a long comparison.
+    doubted: Vec<RangeId>,
     /// A comparison during which a member went down. It stands for all later ones, which could crash that
     /// member again.
-    fatal: Option<Comparison>,
+    fatal: Option<Finished>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Finished {
+    occasion: Occasion,
+    effort: Effort,
+    comparison: Arc<Comparison>,
+}
+
+impl Finished {
+    fn has_missed_a_member_of(&self, obs: &Observation) -> bool {
+        let mut absent = self.comparison.absent.iter().filter_map(|node| obs.nodes.get(node));
+        self.effort == Effort::Proof && absent.any(|node| node.is_healthy() == Fact::Known(true))
+    }
 }
 
 impl Comparisons {
@@ -42,17 +62,38 @@ impl Comparisons {
 
     pub(in crate::execute) fn note_ranges(&mut self, obs: &Observation) {
         if obs.ranges.known().is_some() {
-            self.has_series = Some(series_ranges(obs).next().is_some());
+            self.series_ranges = Some(series_ranges(obs).count());
+        }
+
+        // A member that the proof has had to leave out may have returned without its rows.
+        if self.last.take_if(|last| last.has_missed_a_member_of(obs)).is_some() {
+            self.is_outdated = true;
         }
     }
 
+    pub(in crate::execute) fn doubt(&mut self, ranges: Vec<RangeId>) {
+        self.doubted = ranges;
+    }
+
+    pub(in crate::execute) fn has_doubts(&self) -> bool {
+        !self.doubted.is_empty()
+    }
+
+    pub(in crate::execute) fn doubted_for(&self, effort: Effort) -> Vec<RangeId> {
+        if effort == Effort::Preview { self.doubted.clone() } else { Vec::new() }
+    }
+
+    pub(in crate::execute) fn series_ranges(&self) -> usize {
+        self.series_ranges.unwrap_or_default()
+    }
+
     pub(in crate::execute) fn has_series(&self) -> bool {
-        self.has_series == Some(true)
+        self.series_ranges() > 0
     }
 
     /// Returns `true` if the next mark or join must wait for a comparison.
     pub(in crate::execute) fn must_precede_copying(&self) -> bool {
-        self.is_outdated && !self.is_needless && self.has_series != Some(false)
+        self.is_outdated && !self.is_needless && self.series_ranges != Some(0)
     }
 
     pub(in crate::execute) fn allow_copying(&mut self) {
@@ -61,20 +102,25 @@ impl Comparisons {
 
     pub(in crate::execute) fn note_recommission(&mut self) {
         self.is_outdated = true;
-        self.last.take_if(|(occasion, _)| *occasion == Occasion::Copy);
+        self.last.take_if(|last| last.occasion == Occasion::Copy);
     }
 
     pub(in crate::execute) fn skip_all(&mut self) {
         self.is_needless = true;
     }
 
-    /// Asks for a comparison, unless this occasion has had one.
+    /// Asks for a comparison, unless this occasion has had one that suffices.
     pub(in crate::execute) fn want(&mut self, occasion: Occasion) {
         if let Some(fatal) = &self.fatal {
-            self.last = Some((occasion, fatal.clone()));
-        } else if self.result(occasion).is_none() {
+            self.last = Some(Finished { occasion, ..fatal.clone() });
+        } else if !self.suffices_for(occasion) {
             self.wanted = Some(occasion);
         }
+    }
+
+    /// A preview can refuse a change, but never allow one.
+    pub(in crate::execute) fn suffices_for(&self, occasion: Occasion) -> bool {
+        self.last.as_ref().is_some_and(|last| last.occasion == occasion && last.effort != Effort::Preview)
     }
 
     /// Returns the occasion that waits for a comparison, unless there is nothing to compare.
@@ -86,19 +132,24 @@ impl Comparisons {
     }
 
     /// Keeps a comparison as the result for the occasion that has asked for it.
-    pub(in crate::execute) fn finish(&mut self, comparison: Comparison) {
-        if !comparison.crashes.is_empty() {
-            self.fatal = Some(comparison.clone());
+    pub(in crate::execute) fn finish(&mut self, comparison: Comparison, effort: Effort) {
+        let has_crashed = !comparison.crashes.is_empty();
+        let comparison = Arc::new(comparison);
+        self.last = self.wanted.take().map(|occasion| Finished { occasion, effort, comparison });
+
+        if has_crashed {
+            self.fatal.clone_from(&self.last);
         }
-        self.last = self.wanted.take().map(|occasion| (occasion, comparison));
+        if effort == Effort::Preview {
+            self.doubted.clear();
+        }
     }
 
-    pub(in crate::execute) fn latest(&self) -> Option<&Comparison> {
-        self.last.as_ref().map(|(_, comparison)| comparison)
+    pub(in crate::execute) fn latest(&self) -> Option<Arc<Comparison>> {
+        self.last.as_ref().map(|last| last.comparison.clone())
     }
 
     pub(in crate::execute) fn result(&self, occasion: Occasion) -> Option<&Comparison> {
-        let (last, comparison) = self.last.as_ref()?;
-        (*last == occasion).then_some(comparison)
+        self.last.as_ref().filter(|last| last.occasion == occasion).map(|last| &*last.comparison)
     }
 }

@@ -43,6 +43,7 @@ use super::members::witnesses::Witnesses;
 use super::moves::requests::Requests;
 use super::moves::sleepers::Sleepers;
 use crate::assess::Assessment;
+use crate::comparison::Effort;
 use crate::fact::Fact;
 use crate::journal::{End, Ledger, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -226,6 +227,24 @@ impl State {
         };
 
         is_its_turn && follows_plan && !self.members().is_empty() && !self.is_guarding()
+    }
+
+    /// Returns how much the comparison that is due may cost.
+    pub(super) fn effort_of_comparison(&self) -> Effort {
+        let occasion = self.comparisons.wanted();
+        let precedes_copies = matches!(occasion, Some(Occasion::Start | Occasion::Copy));
+
+        // The replicas of a marked node are moving already, and their supervision must not wait for hours.
+        let is_moving = self.ledger.leaving_next().into_iter().any(|node| self.roster.is_marked(node));
+        if self.is_repair() && occasion != Some(Occasion::End) {
+            Effort::Urgent
+        } else if !precedes_copies || is_moving || self.ledger.ignores_short_replicas() {
+            Effort::Usual
+        } else if self.comparisons.has_doubts() {
+            Effort::Preview
+        } else {
+            Effort::Proof
+        }
     }
 
     /// Returns `true` for a mark that must not be delayed. That of a repair lets KWDB replace dead replicas.

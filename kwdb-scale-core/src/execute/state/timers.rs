@@ -24,6 +24,10 @@ impl Timers {
         *self.entered.get_or_insert(at)
     }
 
+    pub(in crate::execute) fn restart(&mut self, at: Timestamp) {
+        self.entered = Some(at);
+    }
+
     pub(in crate::execute) fn entered(&self) -> Option<Timestamp> {
         self.entered
     }

@@ -424,6 +424,7 @@ pub(super) fn sample_events() -> Vec<Progress> {
         Progress::Warning { warning: Warning::new(WarningKind::NodeDown, "t").with_node(NodeId(4)) },
         Progress::Bytes { left: 1 << 30, of: 1 << 40, eta: None },
         Progress::TimeSeriesBytes { left: 1 << 30, of: 1 << 40, is_upper_bound: false },
+        Progress::Comparing { counted: 400, of: 1040, eta: Some(SignedDuration::from_secs(120)) },
         Progress::StepDone { step: 1, note: "n".into() },
     ];
     events.extend(sample_acts().into_iter().map(|act| Progress::Acting { act }));

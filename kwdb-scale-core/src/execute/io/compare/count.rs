@@ -93,7 +93,7 @@ impl Counter<'_> {
         ranges: usize,
     ) -> Result<Vec<RowCountRow>, Failure> {
         // A source may answer without ever waiting, and a long comparison must let its caller run.
-        if self.effort.counts_all() {
+        if self.insists_on_any() {
             yield_now().await;
         }
         self.heed_watch();

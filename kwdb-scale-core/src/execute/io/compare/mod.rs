@@ -6,6 +6,7 @@
 mod aftermath;
 mod batch;
 mod count;
+mod running;
 mod settle;
 mod summary;
 mod suspicion;
@@ -21,6 +22,7 @@ use futures_util::future::{BoxFuture, Either, Shared, select};
 use jiff::{SignedDuration, Timestamp};
 
 use self::batch::Batches;
+pub(super) use self::running::RunningComparison;
 use self::suspicion::Suspicion;
 use super::observe::fetch_reply;
 use super::perform::{LONGEST_ROUND_TRIP, without_round_trip};
@@ -33,7 +35,7 @@ use crate::observation::Observation;
 use crate::ports::distance::unless_silent_on;
 use crate::ports::{Clock, DecommissionControl, Ports};
 use crate::rows::{Query, RangeRow, Rows};
-use crate::topology::{Address, NodeId, RangeId};
+use crate::topology::{Address, NodeClass, NodeId, RangeId};
 use crate::util::time::later;
 
 /// A source of facts has its own deadline, which the user configures. This one only ends a read that ignores it.
@@ -44,6 +46,8 @@ const RETENTIONS_DEADLINE: SignedDuration = SignedDuration::from_secs(2);
 const MOST_ROUND_TRIPS: i32 = 40;
 /// A comparison of all ranges lists them again if it has taken this long, because clients create tables.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
+const GOSSIP_PATIENCE: SignedDuration = SignedDuration::from_secs(30);
+const GOSSIP_PAUSE: SignedDuration = SignedDuration::from_secs(1);
 /// The most attempts at a list, and at a range whose replicas keep moving.
 const TRIES: usize = 3;
 const REPLICA_QUERIES: [Query; 4] = [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges];
@@ -123,7 +127,7 @@ impl<'a> Compare<'a> {
     }
 
     /// Lists the ranges through a gateway first. That takes its time from that for the counts.
-    pub(super) async fn run_through(self, gateway: &Address) -> Comparison {
+    async fn run_through(self, gateway: &Address) -> Comparison {
         let clock = &*self.ports.clock;
         let began = clock.now();
         let patience = self.effort.time_to_count().unwrap_or(READ_DEADLINE).unsigned_abs();
@@ -265,6 +269,10 @@ impl<'a> Counter<'a> {
         self.effort.counts_all() || self.doubted.contains_key(&range)
     }
 
+    fn insists_on_any(&self) -> bool {
+        self.effort.counts_all() || !self.doubted.is_empty()
+    }
+
     async fn count_first_pass(&mut self, listing_took: SignedDuration, on_progress: OnProgress<'_>) {
         // One doubted range is enough to refuse the change again, and it may take longer than a whole sample.
         if !self.doubted.is_empty() {
@@ -354,6 +362,21 @@ impl<'a> Counter<'a> {
         result
     }
 
+    /// Gossip can lose a live member for a moment. Its replicas would be left out, and so would those that a
+    /// quorum needs without it.
+    async fn await_members_in_gossip(&mut self) {
+        let until = later(self.now(), GOSSIP_PATIENCE);
+        while !self.is_halted()
+            && let Some(node) = find_missing_in_gossip(&self.obs)
+        {
+            if self.now() >= until {
+                return self.halt(format!("{node} is missing in the gossip of {}", self.obs.gateway));
+            }
+            self.ports.clock.sleep_until(later(self.now(), GOSSIP_PAUSE)).await;
+            self.observe_again().await;
+        }
+    }
+
     async fn has_other_voters_now(&mut self, range: RangeId) -> bool {
         let voters = |obs: &Observation| obs.range(range).map(|row| live_voters(obs, row));
         let earlier = voters(&self.obs);
@@ -362,6 +385,13 @@ impl<'a> Counter<'a> {
     }
 
     async fn judge(&mut self, id: RangeId) -> Result<Standing, Skip> {
+        if self.effort == Effort::Proof {
+            self.await_members_in_gossip().await;
+        }
+        if self.is_halted() {
+            return Err(Skip::Halted);
+        }
+
         // The range may have disappeared since it was listed.
         let range = self.obs.range(id).filter(|_| self.standings.contains_key(&id));
         let range = range.cloned().ok_or(Skip::TooFewReplicas)?;
@@ -439,6 +469,11 @@ impl Standing {
     }
 }
 
+fn find_missing_in_gossip(obs: &Observation) -> Option<NodeId> {
+    let mut available = obs.of_class(NodeClass::Member).filter(|node| node.is_available == Fact::Known(true));
+    available.find(|node| node.is_healthy() != Fact::Known(true)).map(|node| node.id)
+}
+
 /// Fails unless all queries succeed, because a range whose holders are unknown would look as if it had none.
 async fn observe_replicas(ports: &Ports, gateway: &Address) -> Result<Observation, String> {
     let mut replies = Vec::new();
@@ -457,7 +492,7 @@ async fn observe_replicas(ports: &Ports, gateway: &Address) -> Result<Observatio
 
 /// Returns the time for `wanted` ranges, if `counted` ranges have taken `took`. With none, the first was under
 /// way.
-pub(super) fn extrapolate(took: SignedDuration, counted: usize, wanted: usize) -> Option<SignedDuration> {
+fn extrapolate(took: SignedDuration, counted: usize, wanted: usize) -> Option<SignedDuration> {
     let seconds = took.as_secs_f64() * wanted as f64 / counted.max(1) as f64;
     SignedDuration::try_from_secs_f64(seconds.ceil()).ok()
 }
@@ -467,11 +502,7 @@ fn are_all_equal(counts: &Counts) -> bool {
 }
 
 /// Awaits `work` until a deadline. Does not begin it if that has passed.
-pub(super) async fn until_deadline<T>(
-    ports: &Ports,
-    deadline: Timestamp,
-    work: impl Future<Output = T>,
-) -> Option<T> {
+async fn until_deadline<T>(ports: &Ports, deadline: Timestamp, work: impl Future<Output = T>) -> Option<T> {
     if ports.clock.now() >= deadline {
         return None;
     }

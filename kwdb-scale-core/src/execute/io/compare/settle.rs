@@ -38,7 +38,7 @@ impl Counter<'_> {
         }
 
         let usual_end = later(self.now(), self.effort.time_to_settle());
-        let is_patient = self.effort.counts_all() || !self.doubted.is_empty();
+        let is_patient = self.insists_on_any();
         self.until = (!is_patient).then_some(usual_end);
         self.round_trips_left = MOST_ROUND_TRIPS;
         // A node counts as of its own clock, so one that is behind always lacks the newest rows.

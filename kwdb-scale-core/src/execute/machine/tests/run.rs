@@ -278,7 +278,7 @@ impl Run {
         for _ in 0..40_000 {
             let now = self.world.now;
             match self.machine.next_output(now) {
-                Output::Compare { .. } => panic!("this cluster has no time-series range"),
+                Output::Compare(_) => panic!("this cluster has no time-series range"),
                 Output::Effect(Effect::Record(record)) => self.store.append(record, now),
                 Output::Effect(Effect::Notify(Progress::Detail { text })) => self.world.details.push(text),
                 Output::Effect(Effect::Notify(_)) | Output::ShortenLease | Output::MakeWay => {}

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
+use super::rows;
 use crate::assess::{Change, Finding, When, copies_series};
 use crate::comparison;
 use crate::details::Details;
@@ -96,15 +97,22 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
             return Verdict::Again;
         }
 
+        // If a pause has come before the comparison, the next run makes it.
+        ctx.state.comparisons.allow_copying();
         crate::execute::steps::workload::streams::record_gaps(ctx);
         ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
 
+    // The rows are compared only once, so another poll would not change their refusal.
+    if let Some(refusal) =
+        refusing.iter().find(|finding| comparison::CHECKS.contains(&finding.check.as_str()))
+    {
+        return rows::refuse(ctx, refusal, refusals);
+    }
+
     // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
-    // The rows are compared only once.
-    let lacks_rows = refusing.iter().any(|finding| comparison::CHECKS.contains(&finding.check.as_str()));
-    if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) && !lacks_rows {
+    if *polls < polls_before_refusal(ctx) && !is_marked_since(&plan, ctx.obs) {
         *polls += 1;
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());
     }

@@ -3,8 +3,8 @@
 //! The preflight judges the start. After a resume or a recommission, the first new mark or join is judged
 //! again, and so is the end of a pause, which switches balancing on.
 
-use crate::assess::{Assessment, When, advise_rewrite, copies_series};
-use crate::comparison::{self, Comparison, Crash};
+use crate::assess::{Assessment, Finding, When, advise_rewrite, copies_series};
+use crate::comparison::{self, Comparison, Crash, Effort};
 use crate::execute::event::Checks;
 use crate::execute::state::{Occasion, Stage, State};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
@@ -42,7 +42,7 @@ fn has_accepted(ledger: &Ledger, rows: &Comparison) -> bool {
 pub(super) fn await_comparison(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
     if !must_be_compared(ctx.state)
         || !copies_series(ctx.obs, &assessment.change)
-        || assessment.rows.is_some()
+        || ctx.state.comparisons.suffices_for(Occasion::Copy)
     {
         return None;
     }
@@ -59,6 +59,12 @@ pub(super) fn stop_if_refused(ctx: &Ctx<'_>, assessment: &Assessment) -> Option<
     let refusal =
         assessment.refusals().find(|finding| comparison::CHECKS.contains(&finding.check.as_str()))?;
     let advice = match advise_rewrite(ctx.obs) {
+        _ if refusal.check == comparison::FAILURE_CHECK => {
+            format!(
+                "{}; resume once the counts succeed, or undo this operation before a new plan",
+                refusal.cure.as_ref()?
+            )
+        }
         _ if refusal.check != comparison::CHECK => format!("{}; then resume", refusal.cure.as_ref()?),
         Some(rewrite) => format!("{rewrite}; then resume"),
         None => format!(
@@ -69,10 +75,32 @@ pub(super) fn stop_if_refused(ctx: &Ctx<'_>, assessment: &Assessment) -> Option<
     Some(Verdict::Stop(stop(ctx.state, &refusal.message, refusal.evidence.clone(), advice)))
 }
 
-pub(in crate::execute) fn stop_for_crash(state: &State, comparison: &Comparison) -> Option<Stopped> {
-    let crash = comparison.crashes.first()?;
-    let evidence = comparison.crashes.iter().skip(1).map(Crash::describe).collect();
-    Some(stop(state, &crash.describe(), evidence, crash.cure()))
+/// Returns the stop for a comparison that has crashed a member, or that had to reach all ranges and has not.
+pub(in crate::execute) fn stop_if_cut_short(
+    state: &State,
+    comparison: &Comparison,
+    effort: Effort,
+) -> Option<Stopped> {
+    if let Some(crash) = comparison.crashes.first() {
+        let evidence = comparison.crashes.iter().skip(1).map(Crash::describe).collect();
+        return Some(stop(state, &crash.describe(), evidence, crash.cure()));
+    }
+
+    let cut = comparison.describe_cut(effort)?;
+    let again = if state.stage == Stage::Preflight { "make a new plan" } else { "resume" };
+    let advice =
+        format!("once status shows that all members are up, {again}; the comparison then starts over");
+    Some(stop(state, &cut, vec![comparison.to_string()], advice))
+}
+
+/// Refuses a new operation for a finding of its comparison.
+pub(super) fn refuse(ctx: &mut Ctx<'_>, refusal: &Finding, evidence: Vec<String>) -> Verdict {
+    for warning in ctx.state.ledger.short_replica_warnings() {
+        ctx.warn_without_note(warning);
+    }
+
+    let advice = refusal.cure.clone().unwrap_or_else(|| "run status --rows".to_owned());
+    Verdict::Stop(stop(ctx.state, &refusal.message, evidence, advice))
 }
 
 fn stop(state: &State, why: &str, evidence: Vec<String>, advice: String) -> Stopped {
