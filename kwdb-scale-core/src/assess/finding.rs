@@ -61,7 +61,8 @@ pub struct Finding {
     /// How to resolve it, if that is possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cure: Option<String>,
-    /// When to retry. `None` unless the finding is a refusal.
+    /// When to retry. `None` unless the finding is a refusal, or a note `rows-compared` on a sample. That has
+    /// the time which the operation will need to compare all ranges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
 }

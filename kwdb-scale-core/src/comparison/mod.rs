@@ -12,6 +12,7 @@
 
 mod crash;
 mod effort;
+mod planned;
 mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

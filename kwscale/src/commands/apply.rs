@@ -48,6 +48,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
 
     until::announce(ui, &plan, args.run)?;
+    until::warn_if_before_comparison(ui, &plan, args.run);
     let approved_plan = match &args.consent {
         Some(consent) => plan.clone().approve(consent),
         None => plan.clone().into(),

@@ -113,6 +113,10 @@ fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &Resume
         ));
     }
     until::announce(ui, plan, args.run)?;
+    // An operation whose nodes are still marked compares only a sample.
+    if past.ledger().suspended.is_some() || past.ledger().marked.is_empty() {
+        until::warn_if_before_comparison(ui, plan, args.run);
+    }
 
     if (args.undo || is_being_undone(past))
         && let Some(why) = survey.why_cannot_undo(past)

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::words::about;
 
 use crate::cli::RunArgs;
 use crate::failure::Failure;
@@ -27,4 +28,17 @@ pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failur
     let regrowth = plan.regrowth().map(|warning| format!("; {warning}")).unwrap_or_default();
     ui.say(format_args!("pauses at {} unless it is done by then{regrowth}", clock(until)));
     Ok(())
+}
+
+/// Warns if the pause would come before the comparison of all rows has ended.
+pub(crate) fn warn_if_before_comparison(ui: &Ui, plan: &Plan, args: RunArgs) {
+    if let Some((until, time)) = args.until.zip(plan.time_to_compare_rows())
+        && until.duration_since(Timestamp::now()) < time
+    {
+        ui.say(format_args!(
+            "warning: the rows of all time-series ranges are compared first, which takes {}, so --until may come \
+             before any data moves; the comparison starts over after a pause, so name a later time",
+            about(time)
+        ));
+    }
 }

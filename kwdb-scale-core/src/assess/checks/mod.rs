@@ -223,10 +223,10 @@ impl Check {
         let mut findings = Vec::new();
         for problem in (self.run)(context) {
             let retry = problem.retry_in(context);
-            let Problem { message, evidence, cure, remedies, at_most, .. } = problem;
+            let Problem { message, evidence, cure, remedies, at_most, lasts, .. } = problem;
 
             let severity = severity.min(at_most);
-            let retry = (severity == Severity::Refuse).then_some(retry);
+            let retry = if severity == Severity::Refuse { Some(retry) } else { lasts.map(Retry::After) };
             let finding = Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry };
             findings.push((finding, remedies));
         }
@@ -245,6 +245,8 @@ struct Problem {
     causes: Vec<String>,
     /// The limit of this problem's severity, which may be below that of its check.
     at_most: Severity,
+    /// The time after which a note no longer holds. A plan has no other place for a duration.
+    lasts: Option<jiff::SignedDuration>,
 }
 
 impl Problem {
@@ -257,6 +259,7 @@ impl Problem {
             retry: Retry::NeedsPerson,
             causes: Vec::new(),
             at_most: Severity::Refuse,
+            lasts: None,
         }
     }
 
@@ -307,6 +310,11 @@ impl Problem {
 
     fn retry(mut self, retry: Retry) -> Self {
         self.retry = retry;
+        self
+    }
+
+    fn lasting(mut self, time: jiff::SignedDuration) -> Self {
+        self.lasts = Some(time);
         self
     }
 

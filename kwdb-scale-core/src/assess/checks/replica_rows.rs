@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use super::{Problem, balances_series, truncated_list};
 use crate::assess::{Change, Context, Remedy};
 use crate::comparison::{
-    Comparison, NoRewrite, ShortReplica, describe_failures, describe_loss, describe_suspicion, list_tables,
-    may_cache_ranges, name_tables, rule_that_keeps_duplicates, series_ranges,
+    Comparison, Effort, NoRewrite, ShortReplica, describe_failures, describe_loss, describe_suspicion,
+    list_tables, may_cache_ranges, name_tables, rule_that_keeps_duplicates, series_ranges,
 };
 use crate::fact::Fact;
 use crate::health::range_health;
@@ -17,6 +17,7 @@ use crate::observation::Observation;
 use crate::policy::{DEDUP_RULE, FOLLOWER_READS, MIN_MEMBERS, RANGE_CACHE, TS_REBALANCE, is_default};
 use crate::request::{Goal, ShortReplicas};
 use crate::topology::{NodeClass, NodeId, StartMode, format_node_ids};
+use crate::words::about;
 
 const OVERRIDDEN: &str =
     "the refusal is overridden, so this change can delete the last copy of these rows; copy the stores first";
@@ -42,7 +43,16 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     if cx.is_repair() && rows.short.is_empty() && is_incomplete {
         text.push_str(&format!("; if another member has lost power, {}", cure_before_repair(cx)));
     }
-    vec![Problem::new(text)]
+
+    let is_proved_later = Effort::for_plan(&cx.request.operation) == Effort::Preview;
+    let Some((ranges, time)) = rows.ranges.zip(rows.time_for_all).filter(|_| is_proved_later) else {
+        return vec![Problem::new(text)];
+    };
+    text.push_str(&format!(
+        "; apply compares all {ranges} before it changes anything, which takes {}",
+        about(time)
+    ));
+    vec![Problem::new(text).lasting(time)]
 }
 
 /// Reports time-series replicas that lack rows, because the change could copy them over complete ones.

@@ -230,7 +230,7 @@ impl<'a> Rig<'a> {
         if let Some(sensors) = self.sensors {
             let rows = sensors.prove(&session, &self.cluster, written).await?;
             self.ui.say(format_args!(
-                "… the lease holders return all {rows} rows, and the counters of the other replicas agree"
+                "… the lease holders return all {rows} rows, and the counters of every range's replicas agree"
             ));
         }
         Ok((done, latencies))

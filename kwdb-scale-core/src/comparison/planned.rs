@@ -1,0 +1,18 @@
+//! What a plan records of its comparison.
+
+use jiff::SignedDuration;
+
+use super::EXTENT_CHECK;
+use crate::assess::Retry;
+use crate::plan::Plan;
+
+impl Plan {
+    /// Returns about how long the operation compares the rows of time-series replicas before its first step.
+    /// Returns `None` if that takes at most seconds, or if the plan has counted no rows.
+    pub fn time_to_compare_rows(&self) -> Option<SignedDuration> {
+        match self.findings.iter().find(|finding| finding.check == EXTENT_CHECK)?.retry {
+            Some(Retry::After(time)) => Some(time),
+            _ => None,
+        }
+    }
+}
