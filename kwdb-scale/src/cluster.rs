@@ -28,6 +28,7 @@ use kwdb_scale_local::FileJournals;
 
 use crate::access::{Access, no_journal};
 use crate::admission::Admission;
+use crate::doubted_ranges::DoubtedRanges;
 use crate::error::Error;
 use crate::history::FinishedOperations;
 use crate::hooks::Runner;
@@ -80,6 +81,7 @@ pub(crate) struct Inner {
     pub(crate) extras: Extras,
     pub(crate) last: LastStarted,
     pub(crate) admission: Admission,
+    pub(crate) doubted: DoubtedRanges,
     /// The cache of [`Cluster::recent_history`].
     pub(crate) finished: Mutex<Arc<FinishedOperations>>,
 }
@@ -107,6 +109,7 @@ impl Cluster {
             extras,
             last: LastStarted::default(),
             admission: Admission::default(),
+            doubted: DoubtedRanges::default(),
             finished: Mutex::default(),
         }))
     }

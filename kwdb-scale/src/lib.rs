@@ -287,6 +287,7 @@ mod cluster;
 mod compat;
 pub mod controller;
 mod cure;
+mod doubted_ranges;
 mod draft;
 mod error;
 mod history;

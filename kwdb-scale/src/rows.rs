@@ -136,8 +136,14 @@ impl Cluster {
                 Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &inventory)));
             self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()).control
         });
-        Compare { ports: &self.ports(), control, effort, earlier, doubted: &[], on_progress }
-            .run(observation)
-            .await
+
+        let ports = &self.ports();
+        let doubted = &if effort == Effort::Preview { self.0.doubted.get() } else { Vec::new() };
+        let comparison =
+            Compare { ports, control, effort, earlier, doubted, on_progress }.run(observation).await;
+        if !doubted.is_empty() {
+            self.0.doubted.learn_from(&comparison);
+        }
+        comparison
     }
 }

@@ -9,11 +9,13 @@ use jiff::Timestamp;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{HostName, Locality, NodeClass, NodeId};
+use kwdb_scale_core::warning::WarningKind;
 
 use super::downtime::{Downtime, LoneOutages};
 use super::limits::later;
 use super::{Alert, Decision, Limits};
 use crate::error::Error;
+use crate::operation::Stopped;
 
 /// The longest pause between two readings that counts as watched, in intervals.
 const MOST_INTERVALS_PER_GAP: u32 = 4;
@@ -43,12 +45,28 @@ pub(super) struct Memory {
     /// or emptied and silent.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<FailureStreak>,
-    /// The operation whose last run here has stopped because its count of rows crashed a member or stayed
-    /// open. Its journal shows only a stop, which would count against its new host.
-    pub(super) stopped_by_count: Option<String>,
+    pub(super) stopped_by_count: Option<StopByCount>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
     pub(super) members_alert: Option<Alert>,
     pub(super) raised: Vec<Alert>,
+}
+
+/// An operation whose last run here has stopped because its count of rows crashed a member, failed or stayed
+/// open. Its journal shows only a stop, which would count against its new host.
+#[derive(Debug)]
+pub(super) struct StopByCount {
+    pub(super) operation: String,
+    pub(super) has_failed: bool,
+}
+
+impl StopByCount {
+    pub(super) fn of(stopped: &Stopped) -> Option<Self> {
+        let has_warning = |kind| stopped.warnings().iter().any(|warning| warning.kind == kind);
+        let has_failed = has_warning(WarningKind::RowsNotCompared);
+        let is_by_count =
+            has_failed || has_warning(WarningKind::CountCrashed) || has_warning(WarningKind::RowsUnsettled);
+        is_by_count.then(|| Self { operation: stopped.id().to_owned(), has_failed })
+    }
 }
 
 /// One period for which a node is down. A single heartbeat ends it, even if no round sees the node live.

@@ -10,7 +10,7 @@ use kwdb_scale_core::warning::WarningKind;
 
 use super::appraisal::Appraisal;
 use super::limits::later;
-use super::memory::only_death;
+use super::memory::{StopByCount, only_death};
 use super::{Alert, Controller, Decision, Report, Wait};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
@@ -191,20 +191,18 @@ impl Controller {
 
         // This returns once the lock is free.
         let result = operation.wait().await;
-        let is_of_count = |kind| matches!(kind, WarningKind::CountCrashed | WarningKind::RowsUnsettled);
-        self.memory.stopped_by_count = match &result {
-            Err(stopped) if stopped.warnings().iter().any(|warning| is_of_count(warning.kind)) => {
-                Some(stopped.id().to_owned())
-            }
-            _ => None,
-        };
+        self.memory.stopped_by_count = result.as_ref().err().and_then(StopByCount::of);
 
         if let Err(stopped) = result
             && matches!(stopped.end(), End::Stopped(end) if end.reason.is_final())
         {
-            // The cluster has changed since the plan was made, so a new plan may well succeed.
-            let error = PortError::new(PortErrorKind::Unreachable, stopped.to_string())
-                .with_tag(ErrorReason::OperationRefused);
+            // Only a person can mend the rows. After any other change of the cluster, a new plan may well
+            // succeed.
+            let is_of_rows = |kind| matches!(kind, WarningKind::ShortReplica | WarningKind::RowsNotCompared);
+            let needs_person = stopped.warnings().iter().any(|warning| is_of_rows(warning.kind));
+            let kind = if needs_person { PortErrorKind::Denied } else { PortErrorKind::Unreachable };
+
+            let error = PortError::new(kind, stopped.to_string()).with_tag(ErrorReason::OperationRefused);
             return Err(Error::port(format!("operation {}", stopped.id()), error));
         }
 

@@ -62,6 +62,10 @@ impl Caller for CheckInputs {
         self.rows.get()
     }
 
+    fn note_comparison(&self, comparison: &Comparison) {
+        self.cluster.0.doubted.learn_from(comparison);
+    }
+
     fn refuses(&self, check: &str) -> bool {
         self.cluster.0.extras.refuse.iter().any(|name| name == check)
     }

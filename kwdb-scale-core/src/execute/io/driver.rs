@@ -305,6 +305,9 @@ impl Driver {
         let now = self.ports.clock.now();
         if let Some(comparison) = finished {
             self.comparison = None;
+            if is_long && let Some(caller) = &self.caller {
+                caller.note_comparison(&comparison);
+            }
             self.report(Input::Compared(comparison));
             return ControlFlow::Continue(());
         }

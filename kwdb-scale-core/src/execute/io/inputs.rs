@@ -45,6 +45,9 @@ pub trait Caller: Send + Sync {
         None
     }
 
+    /// Learns the result of an operation's comparison, which decides whether it may copy ranges.
+    fn note_comparison(&self, _comparison: &Comparison) {}
+
     /// Returns `true` if the caller treats a warning of this check as a refusal.
     fn refuses(&self, check: &str) -> bool;
 }

@@ -94,12 +94,19 @@ impl Situation<'_> {
         let resume = Decision::Resume(past.id().to_owned());
         match past.why() {
             Some(Why::Running) => Decision::Wait(Wait::Running),
-            Some(why) if matches!(why, Why::Stopped(_)) || past.is_stopped_for_rows => {
+            Some(why) if matches!(why, Why::Stopped(_)) || self.is_stopped_for_rows(past) => {
                 let due = later(past.last_record(), self.limits.retry_delay(count_vain_attempts(past)));
                 if self.now < due { await_retry(due, self.stuck_operation()) } else { resume }
             }
             _ => resume,
         }
+    }
+
+    /// The journal shows a stop for a short replica, and only the memory one for a count that has failed.
+    fn is_stopped_for_rows(&self, past: &Past) -> bool {
+        let last_stop = self.memory.stopped_by_count.as_ref();
+        past.is_stopped_for_rows
+            || last_stop.is_some_and(|stop| stop.has_failed && stop.operation == past.id())
     }
 
     /// Decides to fence the machine of a node that a controller's scale-in has emptied, if the node is down
@@ -158,8 +165,8 @@ impl Situation<'_> {
         };
 
         match past.why()? {
-            // Only a person can rewrite the rows, so the alert does not wait.
-            Why::Stopped(_) | Why::Suspended if past.is_stopped_for_rows => {
+            // Only a person can rewrite the rows or raise the timeouts, so the alert does not wait.
+            Why::Stopped(_) | Why::Suspended if self.is_stopped_for_rows(past) => {
                 self.why_left_to_a_person(past).is_none().then(alert)
             }
             Why::Stopped(_) if is_stuck => {

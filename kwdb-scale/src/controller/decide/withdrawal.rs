@@ -45,7 +45,7 @@ impl Situation<'_> {
     pub(super) fn decide_on_withdrawal(&self) -> Option<Decision> {
         let past = self.history.unfinished().into_iter().next()?;
         let host = failing_host(past)?;
-        if self.memory.stopped_by_count.as_deref() == Some(past.id()) {
+        if self.memory.stopped_by_count.as_ref().is_some_and(|stop| stop.operation == past.id()) {
             return None;
         }
 
