@@ -19,7 +19,7 @@ use crate::access::no_journal;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
-type OnProgress<'a> = &'a mut (dyn FnMut(usize, usize) + Send);
+pub(crate) type OnProgress<'a> = &'a mut (dyn FnMut(usize, usize) + Send);
 
 /// The result of [`Cluster::compare_rows`].
 #[derive(Clone, Debug, Serialize)]

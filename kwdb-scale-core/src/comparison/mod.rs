@@ -42,6 +42,8 @@ pub const FAILURE_CHECK: &str = "count-failed";
 /// The name of the note that every plan has whose rows were compared.
 #[doc(hidden)]
 pub const EXTENT_CHECK: &str = "rows-compared";
+/// The name of the note that the plan of a repair has if it compared every range.
+pub(crate) const ALL_COMPARED_CHECK: &str = "rows-all-compared";
 /// The checks that rest on a comparison, so that only another one can change their findings.
 #[doc(hidden)]
 pub const CHECKS: [&str; 4] = [CHECK, UNSETTLED_CHECK, CRASH_CHECK, FAILURE_CHECK];

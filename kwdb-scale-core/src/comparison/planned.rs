@@ -2,11 +2,18 @@
 
 use jiff::SignedDuration;
 
-use super::EXTENT_CHECK;
+use super::{ALL_COMPARED_CHECK, EXTENT_CHECK};
 use crate::assess::Retry;
 use crate::plan::Plan;
 
 impl Plan {
+    /// Returns `true` for a repair whose plan has counted rows, but is not known to have reached every range.
+    #[doc(hidden)]
+    pub fn has_only_sampled_rows(&self) -> bool {
+        let has_note = |check| self.findings.iter().any(|finding| finding.check == check);
+        has_note(EXTENT_CHECK) && !has_note(ALL_COMPARED_CHECK)
+    }
+
     /// Returns about how long the operation compares the rows of time-series replicas before its first step.
     /// Returns `None` if that takes at most seconds, or if the plan has counted no rows.
     pub fn time_to_compare_rows(&self) -> Option<SignedDuration> {

@@ -4,6 +4,7 @@
 //! show.
 
 mod caught_up;
+mod fuller_copies;
 mod machine;
 mod stop;
 mod wipe;

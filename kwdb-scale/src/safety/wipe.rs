@@ -4,23 +4,26 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
-use kwdb_scale_core::comparison::EXTENT_CHECK;
 use kwdb_scale_core::host_facts::DirectoryUser;
 use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
-use kwdb_scale_core::warning::WarningKind;
 
 use super::{Answer, Untested};
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::rows::OnProgress;
 
 /// # Asking before a wipe
 impl Cluster {
     /// Answers yes if the nodes are removed, the cluster needs nothing on their disks, and their hosts show
     /// that no process uses those. A host's name stands for every node that ever ran there. Changes nothing.
+    ///
+    /// The disks of a node that was removed as gone may have time-series rows that the cluster lacks. If its
+    /// repair compared only a sample, this [compares all ranges](Self::compare_rows). **That can take hours, and
+    /// can crash a member whose files are damaged.**
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -38,13 +41,28 @@ impl Cluster {
         &self,
         nodes: impl IntoIterator<Item = N>,
     ) -> Result<Answer, Error> {
+        self.safe_to_wipe_with_progress(nodes, |_, _| {}).await
+    }
+
+    /// Like [`safe_to_wipe`](Self::safe_to_wipe), and reports the progress of its comparison as
+    /// [`compare_rows`](Self::compare_rows) does.
+    #[doc(hidden)]
+    pub async fn safe_to_wipe_with_progress<N: Into<NodeRef>>(
+        &self,
+        nodes: impl IntoIterator<Item = N>,
+        mut on_progress: impl FnMut(usize, usize) + Send,
+    ) -> Result<Answer, Error> {
         let names: Vec<NodeRef> = nodes.into_iter().map(Into::into).collect();
-        self.safe_to_wipe_now(&names).await
+        self.safe_to_wipe_now(&names, &mut on_progress).await
     }
 
     /// Answers whether the nodes' disks may be wiped: first by the cluster, then by their hosts, and last by
     /// the journals, which show whether a disk may have rows that the cluster has lost.
-    fn safe_to_wipe_now<'a>(&'a self, names: &'a [NodeRef]) -> BoxFuture<'a, Result<Answer, Error>> {
+    fn safe_to_wipe_now<'a>(
+        &'a self,
+        names: &'a [NodeRef],
+        on_progress: OnProgress<'a>,
+    ) -> BoxFuture<'a, Result<Answer, Error>> {
         Box::pin(async move {
             let observation = self.observe().await?;
             let nodes = self.nodes_in_question(Question::SafeToWipe, names, &observation)?;
@@ -55,49 +73,9 @@ impl Cluster {
                 answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
             }
 
-            if let Err(error) = self.look_for_fuller_copies(&mut answer, &nodes, &observation).await {
-                answer.evidence.push(unknown_history(&error));
-            }
+            self.look_for_fuller_copies(&mut answer, &nodes, &observation, on_progress).await;
             Ok(Answer::new(answer, untested, observation))
         })
-    }
-
-    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows. The disk of
-    /// such a node may have time-series rows that the cluster has lost. Says so if its plan has not counted.
-    async fn look_for_fuller_copies(
-        &self,
-        answer: &mut CoreAnswer,
-        nodes: &[NodeId],
-        observation: &Observation,
-    ) -> Result<(), Error> {
-        if !observation.has_series() {
-            return Ok(());
-        }
-        let Some(cluster) = observation.cluster_id.known() else { return Ok(()) };
-        let history = self.history_of(cluster).await?;
-
-        let mut may_have_more_rows = BTreeSet::new();
-        let mut uncounted = BTreeSet::new();
-        for past in history.operations() {
-            let plan = &past.ledger().plan;
-            if past.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica) {
-                may_have_more_rows.extend(plan.gone());
-            } else if plan.findings.iter().all(|finding| finding.check != EXTENT_CHECK) {
-                uncounted.extend(plan.gone());
-            }
-        }
-
-        for node in nodes {
-            if may_have_more_rows.contains(node) {
-                answer.objections.push(fuller_copy_objection(*node));
-            } else if uncounted.contains(node) {
-                answer.evidence.push(format!(
-                    "no rows were counted before the repair of {node}, so it is unknown whether its disks have rows \
-                     that the cluster lacks; keep them unless status --rows exits with 0"
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// Asks the hosts of the removed nodes in `answer` whether their disks may be wiped. Adds an objection to
@@ -208,16 +186,4 @@ fn no_member_address_objection() -> Finding {
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
         .cure("try again when the addresses can be read")
         .retry(Retry::WhenFactChanges("addresses of members".to_owned()))
-}
-
-fn unknown_history(error: &Error) -> String {
-    format!("it is unknown whether a repair has found short replicas, and so needs these disks: {error}")
-}
-
-fn fuller_copy_objection(node: NodeId) -> Finding {
-    let message =
-        format!("{node} may have the best copy of time-series rows, because its repair found short replicas");
-    Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
-        .cure("check that the cluster has those rows, or copy the store; then wipe it by hand")
-        .retry(Retry::NeedsPerson)
 }

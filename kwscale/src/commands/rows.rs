@@ -26,8 +26,12 @@ pub(crate) fn window(from: Option<Timestamp>, to: Option<Timestamp>) -> Result<W
 }
 
 pub(super) async fn compare(ui: &Ui, cluster: &Cluster, window: Window) -> Result<RowStatus, Failure> {
+    Ok(cluster.compare_rows_with_window(window, report_progress(ui)).await?)
+}
+
+pub(super) fn report_progress(ui: &Ui) -> impl FnMut(usize, usize) + Send {
     let mut said_at = Instant::now();
-    let on_progress = |counted: usize, all: usize| {
+    move |counted, all| {
         if counted == all {
             ui.say(format_args!(
                 "counting rows: {all} of {all} ranges; a range with a difference is counted six times more"
@@ -36,8 +40,7 @@ pub(super) async fn compare(ui: &Ui, cluster: &Cluster, window: Window) -> Resul
             ui.say(format_args!("counting rows: {counted} of {all} ranges"));
             said_at = Instant::now();
         }
-    };
-    Ok(cluster.compare_rows_with_window(window, on_progress).await?)
+    }
 }
 
 pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {

@@ -5,6 +5,7 @@ use kwdb_scale::{Answer, Cluster, StopRequest};
 use serde::Serialize;
 
 use super::plan::report_waiting;
+use super::rows::report_progress;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::open;
@@ -41,7 +42,7 @@ pub(crate) async fn ok_to_stop(
 
 pub(crate) async fn safe_to_wipe(ui: &Ui, global: &Global, nodes: &[String]) -> Result<Exit, Failure> {
     let cluster = open(global).await?;
-    print_answer(ui, &cluster, &cluster.safe_to_wipe(nodes).await?)
+    print_answer(ui, &cluster, &cluster.safe_to_wipe_with_progress(nodes, report_progress(ui)).await?)
 }
 
 fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Failure> {

@@ -744,6 +744,17 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::note_extent,
     },
     Check {
+        name: comparison::ALL_COMPARED_CHECK,
+        what: "the plan of a repair has compared every time-series range; otherwise `safe-to-wipe` does that",
+        source: "the disks of a lost node may have rows that its survivors lack",
+        severities: Severities { scale_out: NO, scale_in: INFO, replace: INFO, nothing: NO },
+        repair: Same,
+        inputs: &[Rows],
+        when: &[Plan],
+        subject: None,
+        run: replica_rows::note_whole_comparison,
+    },
+    Check {
         name: "streams",
         what: "no stream is enabled; a repair gets `streams-ignored` instead",
         source: "a stream pins the nodes that run when it is switched on (sql/stream_job.go)",

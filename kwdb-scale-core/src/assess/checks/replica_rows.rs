@@ -55,6 +55,15 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(text).lasting(time)]
 }
 
+/// Records that `safe-to-wipe` need not compare the rows after this repair.
+pub(super) fn note_whole_comparison(cx: &Context<'_>) -> Vec<Problem> {
+    let is_whole = |rows: &Comparison| rows.ranges == Some(rows.compared) && rows.suspected.is_empty();
+    if !cx.is_repair() || !cx.comparison().is_some_and(is_whole) {
+        return Vec::new();
+    }
+    vec![Problem::new("no time-series range was left out, so safe-to-wipe will not count the rows again")]
+}
+
 /// Reports time-series replicas that lack rows, because the change could copy them over complete ones.
 pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison().filter(|rows| !rows.short.is_empty()) else { return Vec::new() };
