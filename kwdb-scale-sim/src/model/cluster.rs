@@ -33,6 +33,8 @@ pub(crate) enum Event {
     RunQueue { process: usize, store: StoreId },
     /// A replica change finishes.
     Finish { range: usize, number: u64 },
+    /// A queue finds that the learner of its copy has been removed.
+    LostCopyEnds { range: usize, number: u64, queue: StoreId },
     /// A store gossips its counts, because they have changed.
     GossipStore { process: usize, store: StoreId },
     /// A store gossips its counts, because its period is over.
@@ -320,6 +322,7 @@ impl Cluster {
             Event::Scan { process, store } => self.scan(process, store),
             Event::RunQueue { process, store } => self.run_replicate_queue(process, store),
             Event::Finish { range, number } => self.finish_change(range, number),
+            Event::LostCopyEnds { range, number, queue } => self.end_lost_copy(range, number, queue),
             Event::GossipStore { process, store } => self.gossip_store(process, store),
             Event::PeriodicGossip { process, store } => self.gossip_periodically(process, store),
             Event::RetryPurgatories => self.retry_purgatories(),

@@ -154,8 +154,16 @@ impl Cluster {
     /// Cancels a run of an `EnqueueRange` request whose caller has left. Any copy that it started is aborted.
     pub fn enqueue_left(&mut self, run: &EnqueueRun) {
         let Some(change) = self.ranges.get(run.range).and_then(|range| range.change) else { return };
-        let is_own_change = run.change_owner == ChangeOwner::ThisRun && change.number == run.change;
-        if run.ended.is_some() || !is_own_change {
+        if run.ended.is_some() || run.change_owner != ChangeOwner::ThisRun {
+            return;
+        }
+
+        // The rollback removes the learner that the range has now, even if the queue has added it in place of
+        // the run's (`tryRollBackLearnerReplica`, replica_command.go).
+        if change.number != run.change {
+            if self.now < run.arrives.min(change.arrives) {
+                self.lose_copy_of_queue(run.range);
+            }
             return;
         }
 

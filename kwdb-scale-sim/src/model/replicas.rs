@@ -301,9 +301,14 @@ impl Cluster {
 
     /// Unblocks the queue that waited for a change, even if the lease has moved in the meantime.
     fn free_queue(&mut self, change: &Change) {
-        let Some(id) = change.queue else { return };
+        if let Some(store) = change.queue {
+            self.end_wait_for_change(store, change.number);
+        }
+    }
+
+    fn end_wait_for_change(&mut self, id: StoreId, number: u64) {
         let Some(store) = self.store_mut(id) else { return };
-        if store.awaited_change != Some(change.number) {
+        if store.awaited_change != Some(number) {
             return;
         }
 
@@ -327,6 +332,23 @@ impl Cluster {
         if let Some(store) = change.queue {
             self.enqueue(range_index, store, ROUTINE_PRIORITY);
         }
+    }
+
+    /// Removes the learner of a queue's copy without telling the queue. It keeps sending, and the receiver stays
+    /// busy.
+    pub(super) fn lose_copy_of_queue(&mut self, range_index: usize) {
+        let Some(range) = self.ranges.get_mut(range_index) else { return };
+        let Some(Change { number, add, queue: Some(queue), arrives, .. }) = range.change else { return };
+
+        range.change = None;
+        self.bytes_abandoned += range.bytes;
+        self.drop_learner(range_index, add);
+        self.events.push(arrives, Event::LostCopyEnds { range: range_index, number, queue });
+    }
+
+    pub(crate) fn end_lost_copy(&mut self, range_index: usize, number: u64, queue: StoreId) {
+        self.end_wait_for_change(queue, number);
+        self.enqueue(range_index, queue, ROUTINE_PRIORITY);
     }
 
     /// Removes the learner of a change as a queue does, which `system.rangelog` records.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::topology::{NodeId, StoreId};
+use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
 
 use super::cluster::{Cluster, Event};
 use super::pool::StoreStatus;
@@ -57,6 +57,15 @@ impl Cluster {
 
         let per_replica = left_of_cycle / scan.ahead.len().max(1) as u64;
         per_replica.max(nanos(LEAST_IDLE)).min(nanos(timings.scan_idle))
+    }
+
+    /// Lets the scanner of a range's leaseholder reach it now.
+    #[doc(hidden)]
+    pub fn scan_now(&mut self, range: RangeId) {
+        let index = self.ranges.iter().position(|other| other.id == range.0);
+        if let Some((index, holder)) = index.and_then(|index| Some((index, self.leaseholder_of(index)?))) {
+            self.visit(index, holder);
+        }
     }
 
     /// Lets a store take a vacant lease, and queues the range if the store has its lease and work for it.

@@ -3,6 +3,7 @@
 mod dead_time;
 mod moves;
 mod planning;
+mod slow_copies;
 
 use std::sync::Arc;
 use std::time::Duration;
