@@ -4,7 +4,8 @@ use kwdb_scale::{Change, NodeId};
 
 use super::*;
 use crate::short_replicas::{
-    Counting, RANGES, crash_once_a_node_has_joined, create_time_series_table, is_running, rewrite_rows,
+    Counting, RANGES, crash_once_a_node_has_joined, create_a_thousand_tables, create_time_series_table,
+    is_running, lose_rows_beyond_the_sample, rewrite_rows, series_ranges, slow_down_counts,
 };
 
 async fn scene_with_time_series() -> Scene {
@@ -138,4 +139,66 @@ async fn repair_whose_fence_is_forbidden_counts_nothing() {
 
     assert!(scene.alert_log().contains("not-fenced"), "{}", scene.alert_log());
     assert_eq!(spy.take_counts().len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_that_is_refused_for_its_rows_calls_a_person_at_once() {
+    for do_counts_fail in [false, true] {
+        let mut scene = scene_with_time_series().await;
+        lose_rows_beyond_the_sample(&scene.world, NodeId(2));
+        if do_counts_fail {
+            slow_down_counts(&scene.world, Duration::from_secs(11));
+        }
+        scene.list_as_member("n7");
+
+        let error = scene.run_until_a_round_fails().await;
+        assert_eq!(scene.alert_log(), "raised `failing`", "{error}");
+
+        scene.run_for(20 * MINUTE).await;
+        assert_eq!(scene.count_operations().await, 1);
+
+        rewrite_rows(&scene.world);
+        slow_down_counts(&scene.world, Duration::ZERO);
+        scene.run_for(HOUR).await;
+        assert!(scene.world.node_on("n7").is_some());
+        assert_eq!(scene.controller.alerts(), []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn resume_whose_counts_fail_calls_a_person_at_once_and_gives_up_no_host() {
+    let mut scene = scene_with_interrupted_addition().await;
+    rewrite_rows(&scene.world);
+    let spy = scene.restart_with_spy_on_row_counts().await;
+    spy.set(Counting::Fails);
+
+    scene.run_for(6 * MINUTE).await;
+    assert_eq!(scene.alert_log(), "raised `stuck`");
+    scene.run_for(HOUR).await;
+
+    spy.set(Counting::Works);
+    scene.run_for(HOUR).await;
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n5 n6");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn one_short_replica_among_a_thousand_tables_costs_one_comparison_of_all() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    create_a_thousand_tables(&scene.world);
+    let ranges = series_ranges(&scene.world);
+    assert!(ranges.iter().rev().any(|range| scene.world.cluster().lose_rows_of_range(NodeId(2), *range)));
+    let spy = scene.restart_with_spy_on_row_counts().await;
+    scene.list_as_member("n7");
+
+    scene.run_until_a_round_fails().await;
+    assert!(spy.take_counts().len() > ranges.len());
+
+    for _retry in 0..4 {
+        scene.run_until_a_round_fails().await;
+        assert!(spy.take_counts().len() < ranges.len() / 3);
+    }
+    assert_eq!(scene.count_operations().await, 1);
+    assert_eq!(scene.world.node_on("n7"), None);
 }

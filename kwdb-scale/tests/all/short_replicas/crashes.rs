@@ -124,7 +124,7 @@ async fn member_that_only_this_machine_cannot_reach_has_not_crashed() {
     let comparison = cluster.await.compare_rows(ignore_progress).await.unwrap().comparison;
 
     assert_eq!(comparison.crashes, []);
-    assert_eq!(comparison.compared, RANGES - 1);
+    assert_eq!(comparison.compared, RANGES);
 }
 
 #[tokio::test(start_paused = true)]

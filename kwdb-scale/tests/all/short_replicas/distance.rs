@@ -2,8 +2,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kwdb_scale::core::rows::Rows;
-
 use super::*;
 
 #[derive(Clone, Copy, PartialEq)]

@@ -5,19 +5,21 @@
 
 mod crashes;
 mod distance;
+mod grown;
 mod repairs;
 mod resumes;
 mod rewrite;
 mod suspicions;
+mod wiping;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kwdb_scale::core::ports::{FactSource, MockJournals, PortError, PortErrorKind, Ports};
-use kwdb_scale::core::rows::{Answer, Query, RangeKind};
+use kwdb_scale::core::rows::{Answer, Query, RangeKind, Rows};
 use kwdb_scale::core::shrinking::shrinking;
-use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::core::topology::{RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{
     Address, Change, Cluster, ClusterBuilder, Cure, Finding, NodeId, Operation, Redistribution, Severity,
@@ -39,6 +41,7 @@ pub(crate) enum Counting {
     Works,
     Takes(Duration),
     Fails,
+    IsUnsupported,
     Hangs,
     /// This many further counts work, and the others fail.
     FailsAfter(usize),
@@ -93,6 +96,9 @@ impl FactSource for RowCounter {
                 Counting::Fails | Counting::FailsAfter(0) => {
                     return Err(PortError::new(PortErrorKind::Other, "the engine has failed"));
                 }
+                Counting::IsUnsupported => {
+                    return Err(PortError::new(PortErrorKind::Unsupported, "no such query"));
+                }
                 Counting::Hangs => {
                     self.hangs.notify_one();
                     std::future::pending().await
@@ -133,6 +139,33 @@ pub(crate) fn create_time_series_table(world: &World) {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
     world.cluster().create_table(table).unwrap();
     world.advance(15 * MINUTE);
+}
+
+pub(crate) fn create_a_thousand_tables(world: &World) {
+    for table in 0..1000 {
+        let table =
+            TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", &format!("t{table}"), 5) };
+        world.cluster().create_table(table).unwrap();
+    }
+    world.advance(30 * MINUTE);
+}
+
+/// Makes a count of one range of `plant.meters` take three times `per_replica`.
+pub(crate) fn slow_down_counts(world: &World, per_replica: Duration) {
+    world.cluster().set_series_costs("plant", "meters", per_replica, Duration::ZERO).unwrap();
+}
+
+pub(crate) fn series_ranges(world: &World) -> Vec<RangeId> {
+    let answer = world.cluster().rows(&SimHost::numbered(1).address, &Query::Ranges).unwrap();
+    let Rows::Ranges(ranges) = answer.rows else { panic!("{answer:?}") };
+    ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries).map(|range| range.range_id).collect()
+}
+
+/// Empties the replica of a node in its newest range, which no sample reaches. Counts are slow from now on.
+pub(crate) fn lose_rows_beyond_the_sample(world: &World, node: NodeId) -> RangeId {
+    slow_down_counts(world, Duration::from_secs(1));
+    let mut ranges = series_ranges(world).into_iter().rev();
+    ranges.find(|range| world.cluster().lose_rows_of_range(node, *range)).unwrap()
 }
 
 /// Does what the manual tells a person: rewrites `plant.meters` until no replica is short.
@@ -612,11 +645,8 @@ async fn plan_of_a_repair_counts_only_one_range_if_counting_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_goes_unseen_if_rows_cannot_be_counted() {
-    // Either the release cannot count the rows of a replica, or the count fails or hangs.
-    for (release, counting) in
-        [("V3.0.0", Counting::Works), ("V3.2.1", Counting::Fails), ("V3.2.1", Counting::Hangs)]
-    {
+async fn loss_goes_unseen_if_the_release_or_the_source_cannot_count_rows() {
+    for (release, counting) in [("V3.0.0", Counting::Works), ("V3.2.1", Counting::IsUnsupported)] {
         let plant =
             Plant::on(World::started_with(Config::release(release), StartMode::MultiReplica, 3)).await;
         plant.lose_rows(NodeId(3));

@@ -1,7 +1,6 @@
 //! Differences between counts: which are confirmed, which are refuted, and which stay open.
 
 use kwdb_scale::ReviewRequest;
-use kwdb_scale::core::rows::Rows;
 
 use super::*;
 
@@ -109,14 +108,43 @@ async fn plan_that_waits_keeps_its_suspicion_if_no_later_count_works() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn count_that_times_out_skips_only_its_range() {
+async fn count_that_times_out_skips_only_its_range_in_a_sample() {
     let plant = Plant::with_members(3).await;
     plant.counter.set(Counting::TimesOutOnce);
 
-    let comparison = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
+    let comparison = plant.cluster.review(Change::add(["n9"])).await.unwrap().assessment.rows.unwrap();
 
     assert_eq!(comparison.compared, RANGES - 1);
     assert_eq!(comparison.crashes, []);
+    assert!(
+        comparison.to_string().contains("in plant.meters, a count outlasted statement_timeout"),
+        "{comparison}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn comparison_of_all_ranges_finishes_its_rounds_however_long_a_count_takes() {
+    let plant = Plant::with_members(3).await;
+    plant.lose_rows(NodeId(3));
+    plant.counter.set(Counting::Takes(Duration::from_secs(70)));
+
+    let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
+
+    assert_eq!(rows.comparison.short.len(), RANGES);
+    assert!(rows.rewrite.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_are_counted_singly_if_their_range_times_out() {
+    let plant = Plant::with_members(3).await;
+    let range = lose_rows_beyond_the_sample(&plant.world, NodeId(3));
+    // A simulated statement times out after 10 s.
+    slow_down_counts(&plant.world, Duration::from_secs(4));
+
+    let comparison = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
+
+    assert_eq!(comparison.compared, RANGES);
+    assert_eq!(comparison.short[0].range, range);
 }
 
 /// Returns a handle whose counts grow by a row each millisecond, as of each node's clock. That of node 2 is
