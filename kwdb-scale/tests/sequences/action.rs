@@ -4,6 +4,7 @@
 //! variants may have the same name, and times are numbers of seconds.
 
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use kwdb_scale::{
     Change, Finish, Hook, HostName, NodeId, OldData, Pace, Rate, Redistribution, ShortReplicas, Streams,
@@ -40,6 +41,20 @@ impl Setup {
     pub(crate) fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }
+
+    /// Returns the times to count a time-series replica, and to copy it.
+    pub(crate) fn series_costs(&self) -> (Duration, Duration) {
+        let mut count = Duration::ZERO;
+        let mut copy = Duration::ZERO;
+        for feature in &self.features {
+            match feature {
+                Feature::SlowCounts(seconds) => count = Duration::from_secs(*seconds),
+                Feature::SlowCopies(seconds) => copy = Duration::from_secs(*seconds),
+                _ => {}
+            }
+        }
+        (count, copy)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,6 +68,10 @@ pub(crate) enum Feature {
     /// Both operators use one store.
     SharedStore,
     TimeSeries,
+    /// One replica of a time-series range takes this many seconds to count, so that a sample misses ranges.
+    SlowCounts(u64),
+    /// A time-series range takes this many seconds to copy, although it is small.
+    SlowCopies(u64),
     /// There are so many ranges that KWDB's scanner takes minutes to empty a node.
     ManyRanges,
     /// The nodes run V3.1.0, whose time-series ranges must not be requested.

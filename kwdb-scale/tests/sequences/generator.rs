@@ -64,6 +64,15 @@ impl Generator {
         if link.one_in(3) {
             features.push(Feature::Distance(100 + 100 * link.below(3) as u64));
         }
+
+        // With 4 s, a range times out unless its replicas are counted singly.
+        let mut age = Random::new(self.seed.rotate_left(24) ^ 5);
+        if age.one_in(3) {
+            features.push(Feature::SlowCounts(age.one_of([1, 2, 4])));
+        }
+        if age.one_in(3) {
+            features.push(Feature::SlowCopies(age.one_of([5, 20, 45])));
+        }
         Setup { seed: self.seed, members, features }
     }
 

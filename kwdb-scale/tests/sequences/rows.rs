@@ -16,6 +16,8 @@ const TIME_TO_NOTICE: SignedDuration = SignedDuration::from_secs(4);
 /// A release without this setting has a rewrite read only the lease holders.
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 const REPLICAS: usize = 3;
+/// Five ranges of three replicas, with the time that a range loses before its replicas are counted singly.
+const COUNTS_IN_A_PASS: u32 = 30;
 
 impl Probe {
     pub(crate) fn lose_rows(&self, node: NodeId) {
@@ -75,7 +77,9 @@ impl Probe {
 
         let short = self.noticeable_short_nodes(operation);
         let is_uncounted = operation.promise.has(Flag::Uncounted) && operation.ledger.plan.marks_dead_nodes();
-        if matches!(end, End::Done(_)) && !short.is_empty() && !has_warned && !is_uncounted {
+        // The comparison at the end is a sample.
+        let is_sampled = !self.setup.series_costs().0.is_zero();
+        if matches!(end, End::Done(_)) && !short.is_empty() && !has_warned && !is_uncounted && !is_sampled {
             self.fail(format!("17: a change is done without a word, although {short:?} lack rows"));
         }
     }
@@ -83,7 +87,9 @@ impl Probe {
     /// Returns the nodes that a comparison for this operation must have found short.
     fn noticeable_short_nodes(&self, operation: &Tracked) -> Vec<NodeId> {
         let lost_at = self.record().rows_lost_at;
-        let is_old = lost_at.is_some_and(|at| at + TIME_TO_NOTICE < self.world.now());
+        let (count, _) = self.setup.series_costs();
+        let is_old =
+            lost_at.is_some_and(|at| at + TIME_TO_NOTICE + count * COUNTS_IN_A_PASS < self.world.now());
         let is_calm = !self.is_network_disturbed()
             && self.nodes().iter().all(|node| !node.has_fresh_fault && !node.is_dead());
         let ledger = &operation.ledger;

@@ -207,6 +207,8 @@ fn create_tables(world: &World, setup: &Setup) {
     if setup.has(Feature::TimeSeries) {
         let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 5) };
         world.cluster().create_table(series).unwrap();
+        let (count, copy) = setup.series_costs();
+        world.cluster().set_series_costs("app", "series", count, copy).unwrap();
     }
     if setup.has(Feature::ManyRanges) {
         world.cluster().create_table(TableSpec::new("app", "small", 200)).unwrap();
