@@ -106,6 +106,10 @@ const REAL_ONLY: &[Entry] = &[
         "close_and_one_stop_wait_until_the_ranges_have_shrunk",
         middle::close_and_one_stop_wait_until_the_ranges_have_shrunk,
     ),
+    real_only(
+        "grown_cluster_is_refused_and_cured",
+        power_cut::grown::loss_in_the_newest_table_is_refused_and_cured,
+    ),
     real_only("scale_in_keeps_time_series_rows", rows::scale_in_keeps_time_series_rows),
 ];
 

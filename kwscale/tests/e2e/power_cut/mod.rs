@@ -2,6 +2,7 @@
 //!
 //! Each real node gets a disk of its own. A copy of its blocks lacks what the node has not synced.
 
+pub(crate) mod grown;
 mod meters;
 pub(crate) mod script;
 
@@ -104,6 +105,24 @@ fn block_with(words: &str) -> &'static str {
     let (_, section) = PAGE.split_once("\n## After a power cut\n").unwrap();
     let mut blocks = section.split("\n\n").filter(|block| block.lines().all(|line| line.starts_with("    ")));
     blocks.find(|block| block.contains(words)).unwrap()
+}
+
+/// Runs the block of the manual's section that has `words`, after the reader has adapted its `sql`.
+fn follow_manual(case: &Case, lab: &TestLab<'_>, words: &str) -> Out {
+    let block = block_with(words);
+    let kwbase = lab.kwbase().display().to_string();
+    let sql = format!(r#"sql() {{ {kwbase} sql --insecure --host={} -e "$1"; }}"#, lab.listen_addr("n1"));
+    let place = format!("cd {}; export KWSCALE_CLUSTER={}", lab.path(""), lab.cluster_file());
+    case.paste(&format!("{place}\n{sql}\n{block}"))
+}
+
+fn await_flush(case: &Case, store: &str) {
+    let count_checkpoints = || {
+        let log = std::fs::read(format!("{store}/logs/TsEngine.log")).unwrap();
+        String::from_utf8_lossy(&log).matches("Checkpoint Complete").count()
+    };
+    let before = count_checkpoints();
+    case.until("the node has written its files", 120, || count_checkpoints() > before + 2);
 }
 
 /// Three members with the table `plant.meters`, and the spare n4.
@@ -219,12 +238,7 @@ impl<'a> Site<'a> {
     }
 
     fn await_flush(&self) {
-        let count_checkpoints = || {
-            let log = std::fs::read(format!("{}/logs/TsEngine.log", self.store("n3"))).unwrap();
-            String::from_utf8_lossy(&log).matches("Checkpoint Complete").count()
-        };
-        let before = count_checkpoints();
-        self.case.until("n3 has written its files", 120, || count_checkpoints() > before + 2);
+        await_flush(self.case, &self.store("n3"));
     }
 
     fn await_short_nodes(&self, nodes: &[u64]) {
@@ -236,14 +250,8 @@ impl<'a> Site<'a> {
         });
     }
 
-    /// Runs the block of the manual's section that has `words`, after the reader has adapted its `sql`.
     fn follow_manual(&self, words: &str) -> Out {
-        let block = block_with(words);
-        let kwbase = self.lab.kwbase().display().to_string();
-        let sql =
-            format!(r#"sql() {{ {kwbase} sql --insecure --host={} -e "$1"; }}"#, self.lab.listen_addr("n1"));
-        let place = format!("cd {}; export KWSCALE_CLUSTER={}", self.lab.path(""), self.lab.cluster_file());
-        self.case.paste(&format!("{place}\n{sql}\n{block}"))
+        follow_manual(self.case, &self.lab, words)
     }
 
     /// Returns the readings that were written meanwhile.
