@@ -12,7 +12,6 @@
 
 mod crash;
 mod effort;
-mod planned;
 mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -11,6 +11,7 @@ mod gateways;
 mod gone;
 mod join_lists;
 mod planner;
+mod rows;
 mod series;
 mod text;
 

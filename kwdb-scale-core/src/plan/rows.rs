@@ -1,10 +1,10 @@
-//! What a plan records of its comparison.
+//! What a plan records of its comparison of time-series rows.
 
 use jiff::SignedDuration;
 
-use super::{ALL_COMPARED_CHECK, EXTENT_CHECK};
+use super::Plan;
 use crate::assess::Retry;
-use crate::plan::Plan;
+use crate::comparison::{ALL_COMPARED_CHECK, EXTENT_CHECK};
 
 impl Plan {
     /// Returns `true` for a repair whose plan has counted rows, but is not known to have reached every range.
