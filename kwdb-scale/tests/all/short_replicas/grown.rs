@@ -118,6 +118,19 @@ async fn range_that_fails_alone_refuses_the_change_and_names_its_cure() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn range_that_fails_only_for_a_while_is_counted_again_at_the_end() {
+    let plant = plant_with_slow_counts(4).await;
+    let operation = plant.start_until_comparing(scale_in()).await;
+
+    slow_down_counts(&plant.world, 11 * SECOND);
+    plant.world.at(plant.world.now() + MINUTE, |model| {
+        model.set_series_costs("plant", "meters", Duration::ZERO, Duration::ZERO).unwrap();
+    });
+
+    operation.wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn counts_that_all_fail_or_hang_refuse_the_change() {
     for counting in [Counting::Fails, Counting::Hangs] {
         let plant = Plant::with_members(4).await;

@@ -159,8 +159,8 @@ impl<'a> Compare<'a> {
             counter.count_first_pass(listing_took, self.on_progress).await;
             let control = self.control.shared();
             counter.settle_suspicions(control.clone()).await;
-            if self.effort.counts_all() {
-                counter.count_new_ranges(began, self.on_progress).await;
+            if self.effort.counts_all() && counter.now().duration_since(began) >= LIST_LASTS {
+                counter.count_leftovers(self.on_progress).await;
                 counter.settle_suspicions(control).await;
             }
 
@@ -303,20 +303,31 @@ impl<'a> Counter<'a> {
         order
     }
 
-    /// Counts the ranges that have been created or split off during the comparison.
-    async fn count_new_ranges(&mut self, began: Timestamp, on_progress: OnProgress<'_>) {
-        let mut is_list_current = self.now().duration_since(began) < LIST_LASTS;
-        for _ in 0..TRIES {
-            is_list_current = is_list_current || self.is_halted() || self.observe_again().await;
+    /// Counts the ranges that have been created or split off during a long comparison. Also tries those again
+    /// that have failed, because a busy moment should not undo the work of hours.
+    async fn count_leftovers(&mut self, on_progress: OnProgress<'_>) {
+        if self.is_halted() {
+            return;
         }
-        if !is_list_current {
-            self.halt("the ranges could not be listed again, so new ones may have been missed".to_owned());
+        if !self.observe_again_with_retries().await {
+            return self
+                .halt("the ranges could not be listed again, so new ones may have been missed".to_owned());
         }
 
+        self.standings.retain(|_, standing| !matches!(standing, Standing::Skipped(Skip::Failed)));
         for range in series_ranges(&self.obs) {
             self.standings.entry(range.range_id).or_insert(Standing::Skipped(Skip::NoTime));
         }
         self.count_each(&self.uncounted_ranges(), on_progress).await;
+    }
+
+    async fn observe_again_with_retries(&mut self) -> bool {
+        for _ in 0..TRIES {
+            if self.observe_again().await {
+                return true;
+            }
+        }
+        false
     }
 
     /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
