@@ -59,7 +59,8 @@ impl Crash {
         } else {
             "; it has the last live copy of some ranges, so copy the store, and change nothing in it"
         });
-        cure + " (\"After a power cut\" in docs/failures.md)"
+        cure.push_str(" (\"After a power cut\" in docs/failures.md)");
+        cure + "; if it went down for another reason, such as a reboot, it only needs to be up again"
     }
 
     pub(crate) fn warning(&self) -> Warning {

@@ -33,9 +33,7 @@ pub(super) fn report_progress(ui: &Ui) -> impl FnMut(usize, usize) + Send {
     let mut said_at = Instant::now();
     move |counted, all| {
         if counted == all {
-            ui.say(format_args!(
-                "counting rows: {all} of {all} ranges; a range with a difference is counted six times more"
-            ));
+            ui.say(format_args!("counting rows: {all} of {all} ranges; any that differ are counted again"));
         } else if said_at.elapsed() >= PROGRESS_INTERVAL {
             ui.say(format_args!("counting rows: {counted} of {all} ranges"));
             said_at = Instant::now();

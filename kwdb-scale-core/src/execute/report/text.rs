@@ -123,10 +123,10 @@ fn describe_progress(progress: &Progress) -> String {
         }
         Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
         Progress::Comparing { counted, of, .. } if counted == of => {
-            format!("comparing rows: {of} of {of} ranges; those with a difference are counted again")
+            format!("comparing rows: {of} of {of} ranges; any that differ are counted again")
         }
         Progress::Comparing { counted, of, eta } => {
-            let eta = eta.map(|eta| format!(", {}", about(eta))).unwrap_or_default();
+            let eta = eta.map(|eta| format!(", {} left", about(eta))).unwrap_or_default();
             format!("comparing rows: {counted} of {of} ranges{eta}")
         }
         Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Counter, Skip, Standing};
-use crate::comparison::{Comparison, FailedCount, list_tables};
+use crate::comparison::{Comparison, Effort, FailedCount, list_tables};
 use crate::topology::{RangeId, format_node_ids};
 
 impl Counter<'_> {
@@ -72,7 +72,12 @@ impl Counter<'_> {
             Skip::Failed => {
                 let tables = list_tables(failed.iter().map(|count| count.table.as_str()));
                 let error = failed.last().map_or("", |count| &count.error);
-                return format!("in {tables}, {error}");
+                let consequence = if self.effort == Effort::Preview {
+                    ", and apply refuses unless it can count them"
+                } else {
+                    ""
+                };
+                return format!("in {tables}, {error}{consequence}");
             }
             Skip::Halted => self.halted_by.as_deref().unwrap_or_default(),
             Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",

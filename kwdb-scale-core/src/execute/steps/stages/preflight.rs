@@ -97,11 +97,15 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
             return Verdict::Again;
         }
 
-        // If a pause has come before the comparison, the next run makes it.
+        let mut outcome = String::from("the cluster is as it was when the plan was made");
+        if ctx.state.comparisons.wanted() == Some(Occasion::Start) {
+            outcome.push_str("; its rows are not compared yet, so a resume compares them before any change");
+        }
+
         ctx.state.comparisons.allow_copying();
         crate::execute::steps::workload::streams::record_gaps(ctx);
         ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
-        return Verdict::Done("the cluster is as it was when the plan was made".into());
+        return Verdict::Done(outcome);
     }
 
     // The rows are compared only once, so another poll would not change their refusal.
