@@ -154,7 +154,10 @@ impl Comparison {
 
     /// Says why a proof is no result. Returns `None` if it has reached its end, and for any other effort.
     pub(crate) fn describe_cut(&self, effort: Effort) -> Option<String> {
-        let why = self.cut_short_by.as_ref().filter(|_| effort == Effort::Proof)?;
+        if effort != Effort::Proof {
+            return None;
+        }
+        let why = self.cut_short_by.as_ref()?;
         Some(format!("the comparison of time-series rows was cut short: {why}"))
     }
 

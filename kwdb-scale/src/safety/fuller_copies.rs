@@ -11,7 +11,8 @@ use crate::cluster::Cluster;
 use crate::history::{History, Past, Why};
 use crate::rows::OnProgress;
 
-/// What a repair knows of the rows of the survivors. Of several repairs of one node, the last variant counts.
+/// What a repair knows of the rows of the survivors. The variants go from good to bad, and the worst
+/// repair of a node decides.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 enum Evidence {
     AllAgreed,
@@ -52,9 +53,10 @@ impl Cluster {
         observation: &Observation,
         on_progress: OnProgress<'_>,
     ) {
-        let Some(cluster) = observation.cluster_id.known().filter(|_| observation.has_series()) else {
+        if !observation.has_series() {
             return;
-        };
+        }
+        let Some(cluster) = observation.cluster_id.known() else { return };
         let history = match self.history_of(cluster).await {
             Ok(history) => self.with_running(history).await,
             Err(error) => {

@@ -45,7 +45,10 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let is_proved_later = Effort::for_plan(&cx.request.operation) == Effort::Preview;
-    let Some((ranges, time)) = rows.ranges.zip(rows.time_for_all).filter(|_| is_proved_later) else {
+    if !is_proved_later {
+        return vec![Problem::new(text)];
+    }
+    let Some((ranges, time)) = rows.ranges.zip(rows.time_for_all) else {
         return vec![Problem::new(text)];
     };
     text.push_str(&format!(

@@ -63,8 +63,8 @@ impl RunningComparison {
 
         let (counted, of) = *self.tally.lock().unwrap_or_else(PoisonError::into_inner);
         let took = now.duration_since(self.began);
-        let eta =
-            extrapolate(took, counted, of.saturating_sub(counted)).filter(|_| 0 < counted && counted < of);
+        let is_under_way = 0 < counted && counted < of;
+        let eta = if is_under_way { extrapolate(took, counted, of - counted) } else { None };
         Some(Progress::Comparing { counted, of, eta })
     }
 }
