@@ -162,7 +162,7 @@ impl Cluster {
     /// Puts in the lock of the shared store, if there is one, and then applies the caller's wrappers.
     fn customize_ports(&self, mut ports: Ports) -> Ports {
         if let Some(store) = &self.0.extras.store {
-            ports.lock = store.lock(ports.lock);
+            ports.lock = store.lock(ports.lock, self.label());
         }
         self.0.extras.wrap.iter().fold(ports, |ports, wrap| wrap(ports))
     }

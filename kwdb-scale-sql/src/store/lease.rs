@@ -99,7 +99,7 @@ impl PostgresStore {
     /// may take the lock of a dead holder before that extension ends.
     async fn take_lock(&self, label: &str, purpose: LockPurpose) -> Result<Box<dyn LockGuard>, PortError> {
         if let Some(warning) = self.encoding_warning().await? {
-            tracing::warn!("{warning}");
+            tracing::warn!(cluster = self.0.name, "{warning}");
         }
 
         let label = self.storable(&label.replace(char::is_control, " ")).await?;

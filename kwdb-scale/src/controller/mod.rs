@@ -103,15 +103,16 @@ impl Controller {
         let platform = Arc::new(platform);
         let clock = cluster.ports().clock;
         let handle = Handle::new(cluster.clone(), clock.clone());
+        let reporter = Reporter::new(platform.clone(), handle.clone(), cluster.label());
         Self {
             clock,
             cluster,
-            platform: platform.clone(),
+            platform,
             fence: None,
             limits: Limits::default(),
             reader: Reader::default(),
             memory: Memory::default(),
-            reporter: Reporter::new(platform, handle.clone()),
+            reporter,
             handle,
         }
     }
@@ -195,7 +196,7 @@ impl Controller {
     /// reported, and a later round tries again. An operation that stops is no error: a later round resumes
     /// it.
     pub async fn round(&mut self) -> Result<Decision, Error> {
-        let span = tracing::error_span!("controller", cluster = self.cluster.label());
+        let span = tracing::info_span!("controller", cluster = self.cluster.label());
         self.run_round().instrument(span).await
     }
 

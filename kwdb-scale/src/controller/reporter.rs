@@ -12,18 +12,20 @@ use super::{Alert, Decision, Handle, Platform, Report};
 pub(super) struct Reporter {
     platform: Arc<dyn Platform>,
     handle: Handle,
+    label: String,
 }
 
 impl Reporter {
-    pub(super) fn new(platform: Arc<dyn Platform>, handle: Handle) -> Self {
-        Self { platform, handle }
+    pub(super) fn new(platform: Arc<dyn Platform>, handle: Handle, label: &str) -> Self {
+        Self { platform, handle, label: label.to_owned() }
     }
 
     pub(super) fn report(&self, report: Report) {
+        let cluster = self.label.as_str();
         match &report {
-            Report::Alert(alert) => tracing::warn!(kind = alert.kind(), "{report}"),
+            Report::Alert(alert) => tracing::warn!(cluster, kind = alert.kind(), "{report}"),
             Report::Cleared(alert) => tracing::info!(kind = alert.kind(), "{report}"),
-            Report::PlanWarning(finding) => tracing::warn!(check = finding.check, "{report}"),
+            Report::PlanWarning(finding) => tracing::warn!(cluster, check = finding.check, "{report}"),
             Report::Decided(_) | Report::Failed(_) => tracing::info!("{report}"),
             // The operation traces its own events.
             Report::Event(_) => {}
@@ -33,7 +35,7 @@ impl Reporter {
         if let Err(panic) = deliver(&report) {
             let failure =
                 format!("the service has panicked at the report '{report}': {}", panic_message(&*panic));
-            tracing::error!("{failure}");
+            tracing::error!(cluster, "{failure}");
             // If this panics too, only the trace is left.
             let _ = deliver(&Report::Failed(failure));
         }

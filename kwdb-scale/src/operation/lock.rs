@@ -101,7 +101,7 @@ impl Cluster {
         acquiring: impl Future<Output = Result<Box<dyn LockGuard>, PortError>>,
     ) -> Result<Arc<HeldLock>, Error> {
         let cluster = self.label().to_owned();
-        let guard = acquiring.instrument(tracing::error_span!("lock", cluster)).await;
+        let guard = acquiring.instrument(tracing::info_span!("lock", cluster)).await;
         let guard = guard.map_err(|error| self.lock_error(error))?.into();
         Ok(Arc::new(HeldLock { guard, cluster }))
     }

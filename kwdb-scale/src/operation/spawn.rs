@@ -48,8 +48,8 @@ impl Operation {
             ..Snapshot::new(id, &ledger.plan, began, clock.now())
         };
 
-        // At a lower level, a log of only warnings would lack the span, and so the cluster.
-        let span = tracing::error_span!("operation", id = %snapshot.id, cluster = cluster.label());
+        // A log of only warnings lacks this span, so each warning names the cluster itself.
+        let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());
         tracing::info!(
             parent: &span,
             operation = %snapshot.id,

@@ -154,11 +154,11 @@ impl Task {
 fn trace_end(snapshot: &Snapshot) {
     const REQUESTED: [StopReason; 3] = [StopReason::Cancelled, StopReason::Suspended, StopReason::Shutdown];
 
-    let Snapshot { id: operation, ended, .. } = snapshot;
+    let Snapshot { id: operation, label: cluster, ended, .. } = snapshot;
     let seconds = snapshot.duration().map(|took| took.as_secs());
     match &snapshot.end {
         Some(End::Stopped(stopped)) if !REQUESTED.contains(&stopped.reason) => {
-            tracing::warn!(%operation, ?ended, seconds, reason = ?stopped.reason, "{snapshot}");
+            tracing::warn!(cluster, %operation, ?ended, seconds, reason = ?stopped.reason, "{snapshot}");
         }
         _ => tracing::info!(%operation, ?ended, seconds, "{snapshot}"),
     }

@@ -27,9 +27,12 @@ pub(crate) async fn record(
     beginning: Snapshot,
     mut events: mpsc::UnboundedReceiver<Event>,
 ) {
+    let cluster = beginning.label.clone();
     let mut writer = match spawn_blocking(move || Writer::create(&directory, beginning)).await {
         Ok(Ok(writer)) => writer,
-        Ok(Err(error)) => return tracing::warn!(%error, "other processes cannot follow this operation"),
+        Ok(Err(error)) => {
+            return tracing::warn!(cluster, %error, "other processes cannot follow this operation");
+        }
         Err(_) => return,
     };
 

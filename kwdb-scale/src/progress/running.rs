@@ -73,7 +73,8 @@ impl SharedRun {
     /// subscriber misses an event or sees it twice.
     pub(crate) fn publish(&self, at: Timestamp, progress: Progress) {
         if let Progress::Warning { warning } = &progress {
-            trace_warning(warning);
+            let label = self.live().snapshot.label.clone();
+            trace_warning(&label.unwrap_or_default(), warning);
         }
 
         let mut live = self.live();
@@ -92,8 +93,8 @@ impl SharedRun {
     }
 }
 
-pub(crate) fn trace_warning(warning: &Warning) {
+pub(crate) fn trace_warning(cluster: &str, warning: &Warning) {
     let node = warning.node.map(|node| node.0);
     let hook = warning.hook.map(tracing::field::display);
-    tracing::warn!(kind = ?warning.kind, node, hook, setting = warning.setting, "{}", warning.text);
+    tracing::warn!(cluster, kind = ?warning.kind, node, hook, setting = warning.setting, "{}", warning.text);
 }

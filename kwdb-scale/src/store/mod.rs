@@ -64,9 +64,14 @@ impl Store {
     }
 
     /// Returns the lock of the store. `local` stands in for it in a repair that bypasses the store.
-    pub(crate) fn lock(&self, local: Arc<dyn OperationLock>) -> Arc<dyn OperationLock> {
+    pub(crate) fn lock(&self, local: Arc<dyn OperationLock>, cluster: &str) -> Arc<dyn OperationLock> {
         let Some(shared) = self.shared().cloned() else { return local };
-        Arc::new(Lock { shared, fallback: self.is_bypassed.then_some(local), claim: self.claim.clone() })
+        Arc::new(Lock {
+            shared,
+            fallback: self.is_bypassed.then_some(local),
+            claim: self.claim.clone(),
+            cluster: cluster.to_owned(),
+        })
     }
 
     /// Returns the claim of the repair that bypasses the store now, if there is one.
@@ -128,6 +133,7 @@ impl Journals for Store {
 
 #[derive(Debug)]
 struct Lock {
+    cluster: String,
     shared: Arc<dyn SharedStore>,
     /// The lock of this machine, if the store is bypassed.
     fallback: Option<Arc<dyn OperationLock>>,
@@ -156,7 +162,7 @@ impl OperationLock for Lock {
             Ok(guard) => Some(guard),
             Err(busy) if busy.kind() == PortErrorKind::Denied => return Err(busy),
             Err(error) => {
-                tracing::warn!(error = %error.chain(), "only this machine is locked");
+                tracing::warn!(cluster = self.cluster, error = %error.chain(), "only this machine is locked");
                 None
             }
         };

@@ -16,6 +16,7 @@ use kwdb_scale::{
 };
 use serde_json::json;
 use tracing::Instrument as _;
+use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::large::{PATIENCE, until_replicas_move};
@@ -382,7 +383,10 @@ impl Log {
         // If there is only one subscriber, `tracing` asks the current thread's subscriber whether a call site
         // is enabled, and other tests' threads have none. A second subscriber avoids that.
         let other = tracing::Dispatch::new(tracing_subscriber::fmt().finish());
-        let subscriber = tracing_subscriber::fmt().with_max_level(level).with_writer(move || writer.clone());
+        let subscriber = tracing_subscriber::fmt()
+            .with_max_level(level)
+            .with_span_events(FmtSpan::CLOSE)
+            .with_writer(move || writer.clone());
         (log, (other, subscriber.finish().set_default()))
     }
 

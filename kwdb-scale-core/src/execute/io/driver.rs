@@ -379,7 +379,8 @@ impl Driver {
         self.span = None;
 
         if let Err(error) = self.lock.release().await {
-            tracing::warn!(error = %error.chain(), "the operation lock is left to expire");
+            let cluster = &self.machine.ledger().plan.cluster_id;
+            tracing::warn!(%cluster, error = %error.chain(), "the operation lock is left to expire");
         }
     }
 }

@@ -177,7 +177,7 @@ impl Recommission {
     /// early.
     pub async fn run(mut self) -> Result<Recommissioned, Error> {
         for warning in &self.warnings {
-            trace_warning(warning);
+            trace_warning(self.cluster.label(), warning);
         }
 
         let mut undone = Vec::new();

@@ -10,6 +10,7 @@ use kwdb_scale::core::ports::{Clock, Ports};
 use kwdb_scale::sim::{Link, World};
 
 use super::{HOUR, MINUTE, Part, Scene, UNTIL_LOST, UNTIL_REMOVED};
+use crate::service::Log;
 
 /// The controller removes a node once its host has been off the list of desired members for `UNTIL_REMOVED`.
 #[tokio::test]
@@ -283,4 +284,26 @@ async fn members_that_fail_in_turn_raise_one_alert_and_are_not_fenced() {
     scene.run_for(20 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.alert_log(), "raised `down`, cleared `down`");
+}
+
+/// The crate `log`, and a subscriber that prints the ends of spans, show each span at its level.
+#[tokio::test]
+async fn healthy_rounds_and_changes_log_no_error_and_each_warning_names_the_cluster() {
+    let (log, _guard) = Log::capture(tracing::Level::WARN);
+    let mut scene = Scene::four_members_and_two_spares().await;
+    scene.run_for(MINUTE).await;
+    assert_eq!(log.text(), "");
+
+    scene.list_as_member("n5");
+    scene.run_for(5 * MINUTE).await;
+    assert_eq!(scene.count_operations().await, 1);
+    scene.site.state().spares.push("mistyped");
+    scene.run_for(MINUTE).await;
+
+    let text = log.text();
+    assert!(text.contains("unknown-spare"), "{text}");
+    assert!(
+        text.lines().all(|line| line.contains("WARN") && line.contains(r#"cluster="simulation""#)),
+        "{text}"
+    );
 }
