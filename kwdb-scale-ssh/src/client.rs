@@ -61,11 +61,12 @@ pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Co
     config
 }
 
-/// Returns the default key exchanges of russh, followed by those on NIST curves, which are all that some
-/// hardened servers offer.
+/// Returns the default key exchanges of russh, followed by those on NIST curves and on large groups, which are
+/// all that some hardened servers offer. A larger group is much slower, so it comes later.
 fn key_exchanges() -> Cow<'static, [kex::Name]> {
     let nist = [kex::ECDH_SHA2_NISTP256, kex::ECDH_SHA2_NISTP384, kex::ECDH_SHA2_NISTP521];
-    Cow::Owned([&Preferred::DEFAULT.kex[..], &nist].concat())
+    let large_groups = [kex::DH_G15_SHA512, kex::DH_G16_SHA512, kex::DH_G17_SHA512, kex::DH_G18_SHA512];
+    Cow::Owned([&Preferred::DEFAULT.kex[..], &nist, &large_groups].concat())
 }
 
 /// Returns the default ciphers of russh, which start with the authenticated modes. With hardware AES, moves
@@ -248,5 +249,37 @@ mod tests {
         assert_eq!(aes_in_hardware[..2], [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305]);
         assert_eq!(aes_in_software[..2], [cipher::CHACHA20_POLY1305, cipher::AES_256_GCM]);
         assert_eq!(aes_in_hardware.len(), Preferred::DEFAULT.cipher.len(), "the others are still offered");
+    }
+
+    #[track_caller]
+    fn assert_offered(offered: &[impl AsRef<str>], names: &str) {
+        for name in names.split_whitespace() {
+            assert!(offered.iter().any(|offered| offered.as_ref() == name), "{name} is no longer offered");
+        }
+    }
+
+    /// An update of russh can change its defaults, and lock users out of their hosts.
+    #[test]
+    fn algorithms_of_earlier_releases_are_offered() {
+        assert_offered(
+            &key_exchanges(),
+            "mlkem768x25519-sha256 curve25519-sha256 curve25519-sha256@libssh.org
+             ecdh-sha2-nistp256 ecdh-sha2-nistp384 ecdh-sha2-nistp521
+             diffie-hellman-group-exchange-sha256 diffie-hellman-group14-sha256 diffie-hellman-group15-sha512
+             diffie-hellman-group16-sha512 diffie-hellman-group17-sha512 diffie-hellman-group18-sha512
+             ext-info-c kex-strict-c-v00@openssh.com",
+        );
+        assert_offered(
+            &ciphers(true),
+            "chacha20-poly1305@openssh.com aes256-gcm@openssh.com aes256-ctr aes192-ctr aes128-ctr",
+        );
+        assert_offered(
+            &Preferred::DEFAULT.mac,
+            "hmac-sha2-512-etm@openssh.com hmac-sha2-256-etm@openssh.com hmac-sha2-512 hmac-sha2-256",
+        );
+        assert_offered(
+            &Preferred::DEFAULT.key,
+            "ssh-ed25519 ecdsa-sha2-nistp256 ecdsa-sha2-nistp384 ecdsa-sha2-nistp521 rsa-sha2-512 rsa-sha2-256",
+        );
     }
 }
