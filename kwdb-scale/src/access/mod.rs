@@ -425,7 +425,9 @@ fn build_commands(
     authority: Option<Authority>,
     try_sudo: TrySudo,
 ) -> Result<Commands, String> {
-    let with_sudo = resolved.reach.iter().filter(|(_, reach)| reach.sudo().is_some());
+    // Another account may have no sudo of its own, and a host counts each refusal.
+    let becomes_root = |user: &Option<String>| user.as_deref().is_none_or(|user| user == "root");
+    let with_sudo = resolved.reach.iter().filter(|(_, reach)| reach.sudo().is_some_and(becomes_root));
     let mut kwbase = Kwbase::new(transport, resolved.hosts.clone())
         .map_err(|e| e.to_string())?
         .trying_sudo(try_sudo)

@@ -52,6 +52,7 @@ mod printed;
 mod refuse;
 mod rows;
 mod rpc;
+mod service_account;
 mod ssh;
 // The sshd of the SSH crate's own tests.
 #[path = "../../../kwdb-scale-ssh/tests/sshd/mod.rs"]
@@ -278,6 +279,7 @@ const SLOW: &[Entry] = &[
         store::store_of_another_cluster_is_left_alone,
         "it is about the store, and needs two labs",
     ),
+    both("service_account_costs_no_refused_sudo", service_account::costs_no_refused_sudo),
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
     both(

@@ -121,7 +121,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self
     }
 
-    /// Names the hosts whose transport uses sudo.
+    /// Names the hosts whose transport becomes root with sudo.
     #[doc(hidden)]
     #[must_use]
     pub fn with_sudo_on(mut self, hosts: impl IntoIterator<Item = HostName>) -> Self {

@@ -39,7 +39,7 @@ enum Answer {
 #[derive(Clone, Debug, Default)]
 pub(super) struct SudoAnswers {
     pub(super) when: TrySudo,
-    /// The hosts whose configuration enables sudo.
+    /// The hosts whose login is configured to become root.
     pub(super) enabled_on: BTreeSet<HostName>,
     answers: Arc<Mutex<BTreeMap<HostName, Answer>>>,
 }
