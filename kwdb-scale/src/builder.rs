@@ -343,6 +343,7 @@ impl ClusterBuilder {
 
             let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
             let ownership = Ownership::new(resolved.id.clone(), &resolved.seeds, &resolved.inventory());
+            ownership.read_folder(&resolved.journal).await;
             ownership.read_for_seeds(&*journals).await;
             let fallback_seeds = ownership.evidence().choose_fallback_seeds();
 

@@ -24,7 +24,6 @@ use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName};
-use kwdb_scale_local::FileJournals;
 
 use crate::access::{Access, no_journal};
 use crate::admission::Admission;
@@ -187,10 +186,8 @@ impl Cluster {
 
     async fn seed_rules(&self, ports: &Ports) -> SeedRules {
         // Another cluster of the folder may have taken one of our hosts since this handle was built.
-        if let Some(real) = self.0.access.real()
-            && real.resolved.id.is_none()
-        {
-            self.0.ownership.read_for_seeds(&FileJournals::in_dir(&real.resolved.journal)).await;
+        if let Some(folder) = self.journal_directory() {
+            self.0.ownership.read_folder(folder).await;
         }
         SeedRules { clock: Some(ports.clock.clone()), ..self.0.ownership.evidence().seed_rules() }
     }

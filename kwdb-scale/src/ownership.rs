@@ -5,6 +5,7 @@
 //! files can list the same spare, and a host can move to another cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kwdb_scale_core::execute::{Record, SeedRules};
@@ -12,6 +13,10 @@ use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Journals, PortError};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeClass};
+use kwdb_scale_local::FileJournals;
+
+/// This many journals in a row show that no other cluster is active beside ours.
+const RECENT_JOURNALS: usize = 5;
 
 type Addresses = BTreeSet<Address>;
 
@@ -78,12 +83,25 @@ impl Ownership {
         Ok(self.evidence().cluster_of(id).cloned())
     }
 
-    /// Reads the journals that the choice of seeds needs: with an id the newest of that cluster, and otherwise
-    /// all.
+    /// Reads all journals of a folder, which is cheap. Only they show which hosts its other clusters have taken.
+    pub(crate) async fn read_folder(&self, folder: &Path) {
+        if self.evidence().configured_id.is_some() {
+            return;
+        }
+
+        let journals = FileJournals::in_dir(folder);
+        for id in journals.list().await.unwrap_or_default() {
+            let _ = self.read(&journals, &id).await;
+        }
+    }
+
+    /// Reads the newest journals until the choice of seeds is clear. Each may cost a round trip.
     pub(crate) async fn read_for_seeds(&self, journals: &dyn Journals) {
+        let mut recent = Vec::new();
         for id in journals.list().await.unwrap_or_default().iter().rev() {
             let Ok(cluster) = self.read(journals, id).await else { return };
-            if cluster.is_some() && cluster == self.evidence().configured_id {
+            recent.extend(cluster);
+            if self.evidence().leave_no_doubt(&recent) {
                 return;
             }
         }
@@ -105,6 +123,17 @@ impl Evidence {
         // A seed alone may be a load balancer, or another name of a member.
         let would_show = !self.hosts.is_empty() || !candidates.is_empty();
         if has_journal && would_show { Owner::Other } else { Owner::Unknown }
+    }
+
+    /// `recent` has the cluster of each of the newest journals.
+    fn leave_no_doubt(&self, recent: &[ClusterId]) -> bool {
+        let Some(cluster) = recent.last() else { return false };
+        if let Some(configured) = &self.configured_id {
+            return cluster == configured;
+        }
+
+        let is_alone = recent.len() >= RECENT_JOURNALS && recent.iter().all(|other| other == cluster);
+        is_alone && self.owner(cluster) == Owner::This
     }
 
     pub(crate) fn own_id(&self) -> Option<&ClusterId> {
@@ -132,7 +161,10 @@ impl Evidence {
         // member.
         let is_mostly_among = |some: &Addresses, others: &Addresses| {
             let shared = some & others;
-            2 * shared.len() > some.len() && (shared == *some || !shared.is_subset(&joined))
+            let is_majority = 2 * shared.len() > some.len();
+            let are_all_shared = shared == *some;
+            let has_older_member = !shared.is_subset(&joined);
+            is_majority && (are_all_shared || has_older_member)
         };
 
         let configured = &self.seeds | &self.hosts;
@@ -307,5 +339,17 @@ mod tests {
 
         evidence.configured_id = Some("south".into());
         assert_eq!(evidence.owner(north), Owner::Other);
+    }
+
+    #[test]
+    fn older_journals_are_needed_only_in_doubt() {
+        let only_ours = vec![ClusterId::from("north"); RECENT_JOURNALS];
+        let mixed = [&["south".into()], &only_ours[..]].concat();
+        let states = ["abc", "abcd"];
+
+        assert!(evidence("abc", "abc", &states).leave_no_doubt(&only_ours));
+        assert!(!evidence("abc", "abc", &states).leave_no_doubt(&only_ours[1..]));
+        assert!(!evidence("abc", "abc", &states).leave_no_doubt(&mixed));
+        assert!(!evidence("x", "", &states).leave_no_doubt(&only_ours), "x may be an earlier member");
     }
 }
