@@ -95,7 +95,10 @@ impl Cluster {
         for id in folder.list().await.unwrap_or_default().iter().rev().take(RECENT_JOURNALS) {
             clusters.extend(self.0.ownership.read(&folder, id).await.unwrap_or_default());
         }
-        clusters.retain(|cluster| self.owner_of(cluster) == Owner::Other);
+
+        let evidence = self.0.ownership.evidence();
+        clusters
+            .retain(|cluster| evidence.owner(cluster) == Owner::Other && !evidence.is_predecessor(cluster));
         clusters
     }
 

@@ -180,6 +180,14 @@ impl Evidence {
                 .any(|plan| is_configured(&plan.before, plan) || is_configured(&plan.after, plan))
     }
 
+    /// Returns `true` if our cluster was built on the machines of this one. A site with the same addresses looks
+    /// alike, until it has an operation after one of ours.
+    pub(crate) fn is_predecessor(&self, cluster: &ClusterId) -> bool {
+        let mut since_our_first =
+            self.journals.values().skip_while(|plan| Some(&plan.cluster) != self.own_id());
+        self.has_run_on_our_machines(cluster) && since_our_first.all(|plan| plan.cluster != *cluster)
+    }
+
     /// Returns the remaining members of our last operation, which are asked if no configured address answers.
     pub(crate) fn choose_fallback_seeds(&mut self) -> Vec<Address> {
         let own = self.clusters().into_iter().find(|cluster| self.owner(cluster) == Owner::This);
@@ -351,5 +359,19 @@ mod tests {
         assert!(!evidence("abc", "abc", &states).leave_no_doubt(&only_ours[1..]));
         assert!(!evidence("abc", "abc", &states).leave_no_doubt(&mixed));
         assert!(!evidence("x", "", &states).leave_no_doubt(&only_ours), "x may be an earlier member");
+    }
+
+    #[test]
+    fn cluster_on_our_machines_is_a_predecessor_until_it_acts_after_us() {
+        let is_predecessor = |hosts: &str, our_journal: &str| {
+            let mut evidence = evidence(hosts, hosts, &["abc", "abcd", "abc"]);
+            evidence.note_answer(&"rebuilt".into());
+            evidence.journals.get_mut(our_journal).unwrap().cluster = "rebuilt".into();
+            evidence.is_predecessor(&"north".into())
+        };
+
+        assert!(is_predecessor("abc", "1"));
+        assert!(!is_predecessor("abc", "0"));
+        assert!(!is_predecessor("xyz", "1"));
     }
 }
