@@ -77,6 +77,8 @@ pub struct Configuration {
     pub doubts: Vec<(String, String)>,
     /// The other clusters whose journals lie in the same directory.
     pub neighbours: BTreeSet<ClusterId>,
+    /// `true` if it names the cluster's id.
+    pub has_id: bool,
 }
 
 /// The settings of a host.

@@ -178,7 +178,7 @@ impl Cluster {
         Box::pin(async move {
             let ports = self.ports();
             let id = observe_id(&*ports.facts, &self.seed_rules(&ports).await).await;
-            let id = id.map_err(|error| self.0.access.unreadable(error.kind(), error.chain()))?;
+            let id = id.map_err(|error| self.unreadable(error.kind(), error.chain()))?;
             self.0.ownership.evidence().note_answer(&id);
             Ok(id)
         })
@@ -309,13 +309,24 @@ impl Cluster {
             }
             Ok(Err(error)) => {
                 let why = text::with_host_names(&error.chain(), &self.inventory());
-                Err(self.0.access.unreadable(error.kind(), why))
+                Err(self.unreadable(error.kind(), why))
             }
             Err(_) => {
                 let why = describe_timeout(deadline, &awaited.hosts());
                 Err(Error::unreadable(PortErrorKind::Deadline, why))
             }
         }
+    }
+
+    fn unreadable(&self, kind: PortErrorKind, mut why: String) -> Error {
+        if kind.is_transient()
+            && let Some(cluster) = self.0.ownership.evidence().cluster_in_doubt()
+        {
+            why.push_str(&format!(
+                "; the journals know further members of cluster {cluster}: if that is yours, set it as id in [cluster]"
+            ));
+        }
+        self.0.access.unreadable(kind, why)
     }
 
     fn must_be_admin(&self, observation: &Observation) -> Result<(), Error> {

@@ -140,6 +140,12 @@ impl Evidence {
         self.configured_id.as_ref().or(self.answer.as_ref())
     }
 
+    /// Returns a cluster whose journals would supply further seeds, if an id said that it is ours.
+    pub(crate) fn cluster_in_doubt(&self) -> Option<&ClusterId> {
+        let newest = &self.journals.values().last()?.cluster;
+        (self.owner(newest) == Owner::Unknown).then_some(newest)
+    }
+
     pub(crate) fn cluster_of(&self, journal: &str) -> Option<&ClusterId> {
         Some(&self.journals.get(journal)?.cluster)
     }

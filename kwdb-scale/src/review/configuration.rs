@@ -55,6 +55,7 @@ impl Cluster {
         let Some(real) = self.0.access.real() else { return config };
         let spec = &real.resolved;
 
+        config.has_id = spec.id.is_some();
         config.doubts.clone_from(&spec.doubts);
         // With a shared store, the folder has neither the lock nor new journals.
         if self.store().is_none() {

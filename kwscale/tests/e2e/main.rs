@@ -280,6 +280,7 @@ const SLOW: &[Entry] = &[
         "it is about the store, and needs two labs",
     ),
     both("service_account_costs_no_refused_sudo", service_account::costs_no_refused_sudo),
+    both("only_seed_leaves_by_another_name", neighbours::only_seed_leaves_by_another_name),
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
     both(

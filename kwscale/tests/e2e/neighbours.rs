@@ -214,3 +214,18 @@ pub(crate) fn more_controllers_than_connections_share_a_server(_: &Case) {
     };
     crate::support::run(join_all((0..sites).map(serve)));
 }
+
+pub(crate) fn only_seed_leaves_by_another_name(case: &Case) {
+    let lab = case.lab(4, 20, &[]);
+    let id = lab.status().0["cluster_id"].as_str().unwrap().to_owned();
+    let seed = lab.listen_addr("n4").replace("127.0.0.1", "localhost");
+    lab.rewrite(|_| format!("[cluster]\nsecure = false\nseeds = [\"{seed}\"]\n"));
+
+    let plan = lab.plan(&["scale-in", "4"]);
+    assert!(fs::read_to_string(&plan).unwrap().contains("seeds-leave"));
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
+    lab.kwscale(&["status"]).exit(REFUSED).says(&[&id, "set it as id"]);
+
+    lab.rewrite(|text| format!("{text}id = \"{id}\"\n"));
+    assert_eq!(lab.status().members(), [1, 2, 3]);
+}

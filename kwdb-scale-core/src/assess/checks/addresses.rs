@@ -179,6 +179,27 @@ pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) fn check_seeds_remain(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(config) = cx.configuration() else { return Vec::new() };
+    let keeps_a_host =
+        !cx.change.add.is_empty() || cx.staying.iter().any(|node| cx.hosts.host_of(node).is_some());
+    if config.has_id || keeps_a_host {
+        return Vec::new();
+    }
+
+    let leaving = Vec::from_iter(cx.leaving.iter().filter_map(|node| node.sql_address.known()));
+    let do_all_leave = config.seeds.iter().all(|seed| leaving.iter().any(|at| leads_to(config, seed, at)));
+    let are_in_journal = config.seeds.iter().all(|seed| leaving.contains(&seed));
+    if !do_all_leave || are_in_journal {
+        return Vec::new();
+    }
+
+    let message =
+        "every seed leads to a node that leaves, and without an id the cluster is not found afterwards";
+    let cure = format!("set id = \"{}\" in [cluster], or add a remaining member to seeds", cx.obs.cluster_id);
+    vec![Problem::new(message).cure(cure)]
+}
+
 fn leads_to(config: &Configuration, seed: &Address, at: &Address) -> bool {
     seed == at
         || (seed.port() == at.port() && !resolved_ips(config, seed).is_disjoint(&resolved_ips(config, at)))

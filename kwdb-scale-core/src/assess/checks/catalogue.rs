@@ -1967,6 +1967,17 @@ static CATALOGUE: &[Check] = &[
         run: addresses::check_seeds,
     },
     Check {
+        name: "seeds-leave",
+        what: "without an `id`, a seed or a host still leads to the cluster after the change",
+        source: "a journal knows a member only by the address that it advertises",
+        severities: Severities { scale_out: NO, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Configuration],
+        when: &[Plan, Start],
+        subject: None,
+        run: addresses::check_seeds_remain,
+    },
+    Check {
         name: "other-cluster",
         what: "no seed that was asked belongs to another cluster than the configured `id`",
         source: "the caller's configuration",
