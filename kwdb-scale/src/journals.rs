@@ -110,6 +110,13 @@ impl Cluster {
         })
     }
 
+    /// Reads the journals that this machine has beside those of a shared store.
+    pub(crate) async fn local_history(&self) -> Option<History> {
+        let local = &*self.0.extras.store.as_ref()?.local;
+        let ids = local.list().await.ok()?;
+        History::read(local, ids, &FinishedOperations::new()).await.ok()
+    }
+
     /// Fails if any journal has changed since `revision`. If the caller holds the lock, none can change
     /// afterwards.
     pub(crate) async fn must_have_revision(&self, revision: &Revision) -> Result<(), Error> {

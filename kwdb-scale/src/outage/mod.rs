@@ -26,8 +26,12 @@ const HOST_DEADLINE: Duration = Duration::from_secs(15);
 pub struct Outage {
     /// The configured hosts, followed by the others on which a journal has given a node up.
     pub hosts: Vec<OutageHost>,
-    /// `true` if no journal of this cluster was found, or if one is damaged.
+    /// `true` if no journal of this cluster was found, or if one is damaged or cannot be read.
     pub lacks_journals: bool,
+    /// The reason why the journals could not be read. If a shared store is down, the report still uses those of
+    /// this machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub journals_error: Option<String>,
 }
 
 /// One host in an [`Outage`].
@@ -118,7 +122,10 @@ impl Cluster {
             let configured = self.inventory().hosts.into_iter();
             let visits = join_all(configured.map(|(name, host)| self.visit(name, host.address)));
             let (mut hosts, history) = join(visits, self.journalled()).await;
-            let Ok(history) = history else { return Outage { hosts, lacks_journals: true } };
+            let (history, journals_error) = match history {
+                Ok(history) => (history, None),
+                Err(error) => (self.local_history().await.unwrap_or_default(), Some(error.to_string())),
+            };
 
             let own = self.only_own(history.clone()).await;
             for leaving in given_up::nodes(&own) {
@@ -140,8 +147,10 @@ impl Cluster {
                 }
             }
 
-            let lacks_journals = own.operations().next().is_none() || own.damaged().next().is_some();
-            Outage { hosts, lacks_journals }
+            let lacks_journals = journals_error.is_some()
+                || own.operations().next().is_none()
+                || own.damaged().next().is_some();
+            Outage { hosts, lacks_journals, journals_error }
         })
     }
 

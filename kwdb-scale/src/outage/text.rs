@@ -21,7 +21,9 @@ impl fmt::Display for Outage {
             }
         }
 
-        if self.lacks_journals {
+        if let Some(error) = &self.journals_error {
+            writeln!(f, "this report may miss a removal, because not all journals could be read: {error}")?;
+        } else if self.lacks_journals {
             writeln!(
                 f,
                 "journals are missing or damaged; if nodes were ever removed, first check the history, and journal and id in [cluster]"

@@ -23,7 +23,7 @@ use tagged::{Tagged, with_way_out};
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     shared: Arc<dyn SharedStore>,
-    local: Arc<dyn Journals>,
+    pub(crate) local: Arc<dyn Journals>,
     /// `true` if the caller chose `local` for new journals. An outage of the store is then tolerated, and
     /// only repairs may start.
     pub(crate) is_bypassed: bool,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, Cluster, Finish, NodeId, OldData, Operation, OutageAdvice, Plan};
+use kwdb_scale::sim::{MemStore, SimHost, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Finish, NodeId, OldData, Operation, OutageAdvice, Plan};
 
 async fn plan(cluster: &Cluster, change: Change) -> Plan {
     cluster.plan_within(change.await_balance(false), Duration::from_secs(600)).await.unwrap()
@@ -83,4 +83,22 @@ async fn removed_node_stays_off_despite_a_stale_plan_but_is_never_stopped() {
     let outage = cluster.outage().await;
     assert_eq!(outage.hosts[3].advice, OutageAdvice::LeaveRunning);
     assert!(!outage.to_string().contains("stop"), "{outage}");
+}
+
+#[tokio::test]
+async fn local_journals_count_while_the_store_is_down() {
+    let (world, without_store) = four_members_of_which_n4_is_dead();
+    start(&without_store, Change::remove(["n4"]).gone()).await.wait().await.unwrap();
+    let store = MemStore::new(&world);
+    let cluster = ClusterBuilder::simulated(&world).store(store.connect()).build().await.unwrap();
+
+    store.fail_during(world.now()..jiff::Timestamp::MAX);
+    for host in ["n1", "n2", "n3"] {
+        world.kill(host);
+    }
+
+    let outage = cluster.outage().await;
+    assert_eq!(outage.hosts[3].advice, OutageAdvice::LeaveOff);
+    assert!(outage.lacks_journals);
+    assert!(outage.to_string().contains(outage.journals_error.as_ref().unwrap()));
 }
