@@ -298,6 +298,11 @@ impl Diagnosis {
     }
 }
 
+#[doc(hidden)]
+pub const NEEDS_EVERY_STORE: &str = "a single-replica cluster needs every store: a node's data is unavailable while \
+    it is down, and only a backup replaces a lost store; to change a machine, move its store, as \"A single-replica \
+    cluster\" in docs/operations.md shows";
+
 /// Fits advice to a cluster. With a single replica, no node can be removed, and no rows can be compared.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
@@ -307,6 +312,8 @@ pub struct Adviser {
 }
 
 impl Adviser {
+    pub const SINGLE_REPLICA: Self = Self { is_single_replica: true, has_series: false };
+
     pub fn new(mode: Option<&StartMode>, has_series: bool) -> Self {
         Self { is_single_replica: mode == Some(&StartMode::SingleReplica), has_series }
     }
@@ -343,13 +350,7 @@ impl Adviser {
 
     /// Returns `advice`, which leads to the removal of a node, unless the cluster would refuse that.
     pub fn removal(self, advice: impl Into<String>) -> String {
-        if !self.is_single_replica {
-            return advice.into();
-        }
-        "a single-replica cluster needs every store: a node's data is unavailable while it is down, and only a backup \
-         replaces a lost store; to change a machine, move its store, as \"A single-replica cluster\" in \
-         docs/operations.md shows"
-            .to_owned()
+        if self.is_single_replica { NEEDS_EVERY_STORE.to_owned() } else { advice.into() }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::fmt;
 
-use kwdb_scale_core::diagnosis::Diagnosis;
+use kwdb_scale_core::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
@@ -144,6 +144,16 @@ pub enum Alert {
         /// The token for [`Desired::released`](super::Desired::released), which allows further counts.
         token: String,
     },
+    /// A node of a single-replica cluster stays down. No other node has its data, so it cannot be replaced.
+    #[non_exhaustive]
+    Irreplaceable {
+        /// The node.
+        node: NodeId,
+        /// Its host, if that is configured.
+        host: Option<HostName>,
+        /// What is wrong with it. Its host is not asked.
+        diagnosis: Diagnosis,
+    },
 }
 
 /// The source of an error that has an alert of its own.
@@ -179,6 +189,7 @@ impl Alert {
             Self::LateJoin { .. } => "late-join",
             Self::ZoneMajority { .. } => "zone-majority",
             Self::CountCrashed { .. } => "count-crashed",
+            Self::Irreplaceable { .. } => "irreplaceable",
         }
     }
 
@@ -223,6 +234,7 @@ impl Alert {
             | Self::UnknownHost(node)
             | Self::Decommissioning(node)
             | Self::CountCrashed { node, .. }
+            | Self::Irreplaceable { node, .. }
             | Self::Down { node, .. } => node.0.to_string(),
             Self::NoFence(host)
             | Self::NoSpare(host)
@@ -355,12 +367,17 @@ impl fmt::Display for Alert {
                 list(others)
             ),
             Self::Down { node, host, diagnosis, .. } => {
-                let name = host.as_ref().map_or_else(|| node.to_string(), |host| format!("{host} ({node})"));
+                let name = name_with_host(*node, host.as_ref());
                 write!(
                     f,
                     "{}. Put it into maintenance while you work on it, because it may be fenced once it counts as lost",
                     diagnosis.advise(&[name])
                 )
+            }
+            Self::Irreplaceable { node, host, diagnosis } => {
+                let advice =
+                    Adviser::SINGLE_REPLICA.advise(*diagnosis, &[name_with_host(*node, host.as_ref())]);
+                write!(f, "{advice}; {NEEDS_EVERY_STORE}")
             }
             Self::UnknownMaintenance(host) => write!(
                 f,
@@ -369,6 +386,10 @@ impl fmt::Display for Alert {
             ),
         }
     }
+}
+
+fn name_with_host(node: NodeId, host: Option<&HostName>) -> String {
+    host.map_or_else(|| node.to_string(), |host| format!("{host} ({node})"))
 }
 
 fn list(items: &[impl ToString]) -> String {

@@ -126,16 +126,18 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
 fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.class != NodeClass::Removed {
+        let adviser = Adviser::of(obs);
         let cure = match node.class {
-            NodeClass::Member => &Adviser::of(obs).removal("scale it in first"),
+            NodeClass::Member => &adviser.removal("scale it in first"),
             NodeClass::Leaving if node.is_live == Fact::Known(false) => {
                 "wait until its replicas are replaced, and try again"
             }
             NodeClass::Leaving => "wait until it is empty, stop it, and try again",
-            NodeClass::Dead => &Adviser::of(obs).removal(format!(
-                "{}; a dead node's data may be needed until it is removed",
-                diagnose(obs, id, None).unwrap_or(Diagnosis::Unknown).cure()
-            )),
+            NodeClass::Dead => &format!(
+                "{}; {}",
+                adviser.cure(diagnose(obs, id, None).unwrap_or(Diagnosis::Unknown)),
+                adviser.removal("a dead node's data may be needed until it is removed")
+            ),
             NodeClass::Removed | NodeClass::Unknown => "try again when its state is known",
         };
         answer.add_objection(

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Node;
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, StartMode};
 
 use super::Situation;
 use super::journals::{Task, fenced_nodes, is_repair};
@@ -80,6 +81,9 @@ impl Situation<'_> {
             return Ok(Decision::Wait(Wait::NodeDown { node: node.id, left: time_until_lost }));
         }
 
+        if let Some(alert) = self.alert_if_irreplaceable(node, None) {
+            return Err(alert);
+        }
         if self.is_upgrade_unfinished(node) {
             return Err(Alert::LostInUpgrade(node.id));
         }
@@ -101,6 +105,15 @@ impl Situation<'_> {
 
         let spares = self.spares_for(node).ok_or_else(|| Alert::NoSpare(host.clone()))?;
         Ok(Decision::Repair { node: node.id, host, spares })
+    }
+
+    pub(super) fn alert_if_irreplaceable(&self, node: &Node, clue: Option<Clue>) -> Option<Alert> {
+        if self.observation.start_mode() != Fact::Known(StartMode::SingleReplica) {
+            return None;
+        }
+
+        let diagnosis = diagnose(self.observation, node.id, clue).unwrap_or(Diagnosis::Unknown);
+        Some(Alert::Irreplaceable { node: node.id, host: self.hosts.host_of(node).cloned(), diagnosis })
     }
 
     /// Returns `true` if an unfinished operation is removing the node, or a person has paused its removal.

@@ -92,7 +92,8 @@ impl Situation<'_> {
 
         let clue = downtime.has_several_spells().then_some(Clue::Restarts);
         let diagnosis = diagnose(self.observation, node.id, clue).unwrap_or(Diagnosis::Unknown);
-        let alert = Alert::Down { node: node.id, host, diagnosis, others: Vec::new() };
+        let down = Alert::Down { node: node.id, host, diagnosis, others: Vec::new() };
+        let alert = self.alert_if_irreplaceable(node, clue).unwrap_or(down);
 
         let is_due = death.is_some_and(|death| self.has_been_down_too_long(death, downtime));
         let was_raised = self.memory.raised.iter().any(|raised| raised.has_same_cause(&alert));

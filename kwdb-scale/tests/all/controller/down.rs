@@ -6,8 +6,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale::async_trait;
 use kwdb_scale::controller::{Alert, Decision, Wait};
+use kwdb_scale::core::diagnosis::Diagnosis;
 use kwdb_scale::core::ports::{Clock, Ports};
-use kwdb_scale::sim::{Link, World};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Config, Link, World};
 
 use super::{HOUR, MINUTE, Part, Scene, UNTIL_LOST, UNTIL_REMOVED};
 use crate::service::Log;
@@ -306,4 +308,24 @@ async fn healthy_rounds_and_changes_log_no_error_and_each_warning_names_the_clus
         text.lines().all(|line| line.contains("WARN") && line.contains(r#"cluster="simulation""#)),
         "{text}"
     );
+}
+
+#[tokio::test]
+async fn lost_node_of_a_single_replica_cluster_gets_no_advice_to_replace_it() {
+    let world = World::started_with(Config::default(), StartMode::SingleReplica, 4);
+    let mut scene = Scene::listing_n1_to_n4(world).await;
+    scene.world.kill("n4");
+
+    scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
+
+    let [alert] = scene.controller.alerts() else { panic!("{}", scene.alert_log()) };
+    assert_eq!(alert.key(), "irreplaceable:4");
+    assert_eq!(scene.fenced_hosts(), "");
+    for advice in [alert.to_string(), scene.cluster.safe_to_wipe(["n4"]).await.unwrap().to_string()] {
+        assert!(
+            advice.contains(Diagnosis::Unknown.cure()) && advice.contains("needs every store"),
+            "{advice}"
+        );
+        assert!(!advice.contains("--gone"), "{advice}");
+    }
 }
