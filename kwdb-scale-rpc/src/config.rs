@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::topology::{Address, ClusterId};
 use kwdb_scale_tls::Security;
 
 use crate::AdminRpc;
@@ -13,6 +13,7 @@ use crate::AdminRpc;
 #[must_use]
 pub struct AdminRpcBuilder {
     pub(crate) security: Security,
+    pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) connect_timeout: Duration,
     pub(crate) startup_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
@@ -24,6 +25,7 @@ impl AdminRpcBuilder {
     pub(crate) fn new() -> Self {
         Self {
             security: Security::Insecure,
+            cluster_id: None,
             connect_timeout: Duration::from_secs(5),
             startup_timeout: Duration::from_secs(5),
             attempt_timeout: Duration::from_secs(10),
@@ -35,6 +37,14 @@ impl AdminRpcBuilder {
     /// Sets the TLS configuration and credentials (default: [`Security::Insecure`]).
     pub fn security(mut self, security: impl Into<Security>) -> Self {
         self.security = security.into();
+        self
+    }
+
+    /// Sets the only cluster to call (default: any). Each new connection first asks for the node's cluster. If
+    /// that is another one, nothing else is sent, and the call fails with
+    /// [`Unreachable`](PortErrorKind::Unreachable).
+    pub fn cluster_id(mut self, id: ClusterId) -> Self {
+        self.cluster_id = Some(id);
         self
     }
 

@@ -11,9 +11,10 @@ use http::uri::{PathAndQuery, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::ports::{PortError, PortErrorKind, other_cluster_error};
+use kwdb_scale_core::topology::{Address, ClusterId};
 use kwdb_scale_tls::{Secure, Security};
+use prost::Message;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -22,12 +23,13 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 use tonic::client::Grpc;
+use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 use tower_service::Service;
 
 use crate::config::{AdminRpcBuilder, host_and_port};
 use crate::error::{Peer, Stage, find_cause};
-use crate::messages::{HEALTH, HealthRequest, HealthResponse};
+use crate::messages::{CLUSTER, ClusterRequest, ClusterResponse, HEALTH, HealthRequest, HealthResponse};
 
 /// Time without a reply to a ping after which the channel is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,6 +39,7 @@ const MAX_ANSWER: usize = 32 << 20;
 
 pub(crate) struct Connector {
     tls: Option<(TlsConnector, Secure)>,
+    pub(crate) cluster_id: Option<ClusterId>,
     connect_timeout: Duration,
     startup_timeout: Duration,
     keepalive: Duration,
@@ -67,6 +70,7 @@ impl Connector {
         };
         Ok(Self {
             tls,
+            cluster_id: builder.cluster_id.clone(),
             connect_timeout: builder.connect_timeout,
             startup_timeout: builder.startup_timeout,
             keepalive: builder.keepalive,
@@ -77,7 +81,7 @@ impl Connector {
         Peer { address, secure: self.tls.is_some() }
     }
 
-    /// Connects and makes a `Health` call, so that a wrong address, certificate or node is detected before
+    /// Connects and makes a test call, so that a wrong address, certificate or cluster is detected before
     /// any real request is sent.
     pub(crate) async fn connect(&self, address: &Address) -> Result<Channel, PortError> {
         let peer = self.peer(address);
@@ -85,8 +89,10 @@ impl Connector {
 
         let start = async {
             let channel = self.handshake(&peer, stream).await?;
-            check_health(&peer, &channel).await?;
-            Ok(channel)
+            match &self.cluster_id {
+                Some(expected) => check_cluster(&peer, channel, expected).await,
+                None => check_health(&peer, channel).await,
+            }
         };
         // The TCP connect has its own timeout. If this one expires, the node did accept the connection.
         timeout(self.startup_timeout, start).await.unwrap_or_else(|_| {
@@ -164,7 +170,7 @@ impl Connector {
                 tracing::debug!(%address, error = &error as &dyn Error, "RPC channel ended");
             }
         });
-        Ok(Channel { sender, origin, task: Arc::new(SocketTask(task)) })
+        Ok(Channel { sender, origin, task: Arc::new(SocketTask(task)), is_reusable: true })
     }
 }
 
@@ -180,14 +186,45 @@ async fn connect_to_any_address(host: &str, port: u16) -> io::Result<TcpStream> 
 }
 
 /// Tests a new channel with a call that succeeds even if the node accepts no clients.
-async fn check_health(peer: &Peer<'_>, channel: &Channel) -> Result<(), PortError> {
+async fn check_health(peer: &Peer<'_>, channel: Channel) -> Result<Channel, PortError> {
+    let answer: Result<HealthResponse, _> =
+        greet(peer, &channel, HEALTH, HealthRequest { ready: false }).await?;
+    answer.map_err(|status| peer.status_error(Stage::Connecting, status))?;
+    Ok(channel)
+}
+
+/// Takes the place of the test of health, so a connection to a member costs no further round trip.
+async fn check_cluster(
+    peer: &Peer<'_>,
+    channel: Channel,
+    expected: &ClusterId,
+) -> Result<Channel, PortError> {
+    match greet(peer, &channel, CLUSTER, ClusterRequest {}).await? {
+        Ok(ClusterResponse { cluster_id }) if cluster_id == expected.as_str() => Ok(channel),
+        Ok(ClusterResponse { cluster_id }) => Err(other_cluster_error(peer.address, cluster_id, expected)),
+        // The node has not joined, and may yet join any cluster, so the next call asks again.
+        Err(status) if status.code() == Code::Unavailable => {
+            check_health(peer, Channel { is_reusable: false, ..channel }).await
+        }
+        // The labs of our earlier releases lack this method.
+        Err(status) if status.code() == Code::Unimplemented => check_health(peer, channel).await,
+        Err(status) => Err(peer.status_error(Stage::Connecting, status)),
+    }
+}
+
+/// The outer error is that of the connection, and the inner one that of the call.
+async fn greet<Q: Message + 'static, R: Message + Default + 'static>(
+    peer: &Peer<'_>,
+    channel: &Channel,
+    path: &'static str,
+    request: Q,
+) -> Result<Result<R, Status>, PortError> {
     let mut grpc = channel.grpc();
     grpc.ready().await.map_err(|e| peer.transport_error(Stage::Connecting, e))?;
 
-    let codec = ProstCodec::<HealthRequest, HealthResponse>::default();
-    let request = tonic::Request::new(HealthRequest { ready: false });
-    let answer = grpc.unary(request, PathAndQuery::from_static(HEALTH), codec).await;
-    answer.map(drop).map_err(|status| peer.status_error(Stage::Connecting, status))
+    let path = PathAndQuery::from_static(path);
+    let answer = grpc.unary(tonic::Request::new(request), path, ProstCodec::default()).await;
+    Ok(answer.map(tonic::Response::into_inner))
 }
 
 /// Returns `true` if the host refused the connection, which shows that nothing listens on the port.
@@ -225,11 +262,12 @@ pub(crate) struct Channel {
     sender: http2::SendRequest<Body>,
     origin: Uri,
     task: Arc<SocketTask>,
+    is_reusable: bool,
 }
 
 impl Channel {
     pub(crate) fn is_usable(&self) -> bool {
-        !self.sender.is_closed() && !self.task.0.is_finished()
+        self.is_reusable && !self.sender.is_closed() && !self.task.0.is_finished()
     }
 
     pub(crate) fn is_same(&self, other: &Self) -> bool {

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 /// The name of the admin service.
 pub const SERVICE: &str = "kwbase.server.serverpb.Admin";
 
+/// Path of `Cluster`.
+pub const CLUSTER: &str = "/kwbase.server.serverpb.Admin/Cluster";
 /// Path of `Decommission`.
 pub const DECOMMISSION: &str = "/kwbase.server.serverpb.Admin/Decommission";
 /// Path of `DecommissionStatus`.
@@ -19,6 +21,18 @@ pub const HEALTH: &str = "/kwbase.server.serverpb.Admin/Health";
 pub const ENQUEUE_RANGE: &str = "/kwbase.server.serverpb.Admin/EnqueueRange";
 /// Path of `Ranges`, which belongs to the status service.
 pub const RANGES: &str = "/kwbase.server.serverpb.Status/Ranges";
+
+/// Asks a node which cluster it belongs to.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ClusterRequest {}
+
+/// The response to `Cluster`. A node that has not joined answers `UNAVAILABLE` instead.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ClusterResponse {
+    /// The id, as SQL prints it.
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+}
 
 /// Sets or clears the decommissioning bit.
 #[derive(Clone, PartialEq, prost::Message)]

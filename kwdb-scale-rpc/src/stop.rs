@@ -221,7 +221,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
             // The node holds no data, so only its clients can delay it. `kwbase quit` also shuts it down
             // then.
             Err(e) if e.kind() == PortErrorKind::Deadline => {
-                tracing::warn!(node = node.node.0, error = %e, "shutting down before the drain has finished");
+                let cluster = self.rpc.connector().cluster_id.as_ref().map(|id| id.as_str());
+                tracing::warn!(cluster, node = node.node.0, error = %e, "shutting down before the drain has finished");
             }
             // Connection refused: nothing listens, so the node is already down, unless its host still finds
             // the process. A host that does not respond proves nothing.

@@ -35,7 +35,7 @@ pub use control::{
     BegunMark, DecommissionControl, DecommissionStatus, Enqueued, RaftProgress, ReplicateQueue,
     SettingsControl,
 };
-pub use facts::FactSource;
+pub use facts::{FactSource, other_cluster_error};
 pub use hooks::HookRunner;
 pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spawned};
 pub use journal::{Journal, Journals};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::topology::{Address, Locality, NodeId, StartMode, StoreId};
+use kwdb_scale_core::topology::{Address, ClusterId, Locality, NodeId, StartMode, StoreId};
 
 use super::cluster::{Cluster, Event};
 #[cfg(target_os = "linux")]
@@ -142,6 +142,12 @@ impl Cluster {
             _ if process.node.is_some_and(|node| self.node_live(node)) => Health::Ok,
             _ => Health::NotReady("node is not healthy"),
         })
+    }
+
+    /// Returns `None` unless the process at this RPC address has joined.
+    pub(crate) fn cluster_id_at(&self, address: &Address) -> Option<&ClusterId> {
+        let process = self.processes.get(self.running_process(address)?)?;
+        process.runs_as_node().then_some(&self.cluster_id)
     }
 
     /// Runs `kwbase init` at this RPC address.

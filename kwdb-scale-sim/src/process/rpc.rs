@@ -16,10 +16,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kwdb_scale_core::ports::DecommissionStatus;
 use kwdb_scale_core::topology::{NodeId, RangeId};
 use kwdb_scale_rpc::messages::{
-    DECOMMISSION, DECOMMISSION_STATUS, DRAIN, DecommissionRequest, DecommissionStatusRequest,
-    DecommissionStatusResponse, DrainRequest, DrainResponse, ENQUEUE_RANGE, EnqueueDetails,
-    EnqueueRangeRequest, EnqueueRangeResponse, HEALTH, HealthRequest, HealthResponse, NodeStatus, RANGES,
-    RangesRequest, SERVICE, Timestamp, TraceEvent,
+    CLUSTER, ClusterRequest, ClusterResponse, DECOMMISSION, DECOMMISSION_STATUS, DRAIN, DecommissionRequest,
+    DecommissionStatusRequest, DecommissionStatusResponse, DrainRequest, DrainResponse, ENQUEUE_RANGE,
+    EnqueueDetails, EnqueueRangeRequest, EnqueueRangeResponse, HEALTH, HealthRequest, HealthResponse,
+    NodeStatus, RANGES, RangesRequest, SERVICE, Timestamp, TraceEvent,
 };
 use tonic::Status;
 use tonic::body::Body;
@@ -70,6 +70,10 @@ impl Admin {
 
         let path = request.uri().path().to_owned();
         match path.as_str() {
+            CLUSTER => {
+                let mut grpc = Grpc::new(ProstCodec::<ClusterResponse, ClusterRequest>::default());
+                grpc.unary(Call(move |_| self.clone().cluster()), request).await
+            }
             HEALTH => {
                 let mut grpc = Grpc::new(ProstCodec::<HealthResponse, HealthRequest>::default());
                 grpc.unary(Call(move |message| self.clone().health(message)), request).await
@@ -105,6 +109,16 @@ impl Admin {
                 };
                 Status::unimplemented(text).into_http()
             }
+        }
+    }
+
+    /// A node knows its cluster without asking its peers.
+    async fn cluster(self) -> Result<ClusterResponse, Status> {
+        self.clone().health(HealthRequest { ready: false }).await?;
+
+        match self.server.hub().cluster().cluster_id_at(self.server.address()) {
+            Some(id) => Ok(ClusterResponse { cluster_id: id.to_string() }),
+            None => Err(grpc_status(&RpcError::WaitingForInit, "Cluster")),
         }
     }
 

@@ -5,26 +5,27 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::{DecommissionControl, PortErrorKind};
 use kwdb_scale_core::topology::{Address, NodeId};
-use kwdb_scale_rpc::Readiness;
+use kwdb_scale_rpc::{AdminRpc, Readiness};
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
 use kwdb_scale_sim::process::{Listeners, Pace, free_addresses, refusing_address};
 
 use crate::sim::{self, DEADLINE, SimCluster, fails, with_short_timeouts};
 
 /// Starts nodes that wait for init. Their ports are still closed.
-fn uninitialised_nodes(addresses: &[Address]) -> Listeners {
+fn uninitialised_nodes(addresses: &[Address]) -> (Arc<Mutex<Cluster>>, Listeners) {
     let mut cluster = Cluster::new(Config::default());
     for address in addresses {
         cluster.start_node(NodeStart::new(address.clone(), addresses.to_vec())).unwrap();
     }
     cluster.advance(Duration::from_secs(3));
-    Listeners::new(Arc::new(Mutex::new(cluster)), Pace::Times(1.0))
+    let cluster = Arc::new(Mutex::new(cluster));
+    (cluster.clone(), Listeners::new(cluster, Pace::Times(1.0)))
 }
 
 #[tokio::test]
 async fn an_uninitialised_node_reports_that_it_waits_for_init() {
     let addresses = free_addresses(2).unwrap();
-    let mut listeners = uninitialised_nodes(&addresses);
+    let (_, mut listeners) = uninitialised_nodes(&addresses);
     listeners.open(&addresses[0]).await.unwrap();
 
     let rpc = with_short_timeouts();
@@ -79,4 +80,37 @@ async fn readiness_times_out_while_a_node_is_frozen() {
 
     set_frozen(false);
     assert_eq!(rpc.ready(node_3, DEADLINE).await.unwrap(), Readiness::Ready);
+}
+
+#[tokio::test]
+async fn node_of_another_cluster_gets_no_call() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let id = sim.cluster.lock().unwrap().cluster_id().unwrap().clone();
+    let [ours, theirs] =
+        [id.clone(), "south".into()].map(|id| AdminRpc::builder().cluster_id(id).build().unwrap());
+
+    let mark = fails(theirs.mark_gone(&sim.via(1), &[NodeId(4)], DEADLINE).await);
+    let drain = fails(theirs.drain(&sim.addresses[3], DEADLINE, |_| {}).await);
+
+    for error in [mark, drain] {
+        assert_eq!(error.kind(), PortErrorKind::Unreachable);
+        assert!(error.chain().contains(id.as_str()), "{error}");
+    }
+    let status = ours.status(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
+    assert!(!status[0].decommissioning && !status[0].draining, "{status:?}");
+}
+
+#[tokio::test]
+async fn node_without_a_cluster_is_asked_again_once_it_has_one() {
+    let addresses = free_addresses(2).unwrap();
+    let (cluster, mut listeners) = uninitialised_nodes(&addresses);
+    listeners.open(&addresses[0]).await.unwrap();
+    let rpc = AdminRpc::builder().cluster_id("south".into()).build().unwrap();
+    assert_eq!(rpc.ready(&addresses[0], DEADLINE).await.unwrap(), Readiness::WaitingForInit);
+
+    cluster.lock().unwrap().init(&addresses[0]).unwrap();
+    cluster.lock().unwrap().advance(Duration::from_secs(10));
+
+    let readiness = rpc.ready(&addresses[0], DEADLINE).await.unwrap();
+    assert!(matches!(readiness, Readiness::Unreachable(_)), "{readiness}");
 }
