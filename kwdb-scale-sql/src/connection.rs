@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use kwdb_scale_core::ports::{PortError, PortErrorKind, distance};
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::topology::{Address, ClusterId};
 use kwdb_scale_tls::{Secure, Security};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -190,6 +190,8 @@ pub(crate) struct Connection {
     client: Client,
     task: JoinHandle<()>,
     awaits_response: bool,
+    /// `None` until the node has been asked.
+    pub(crate) cluster_id: Option<ClusterId>,
 }
 
 impl Connection {
@@ -203,7 +205,7 @@ impl Connection {
                 tracing::debug!(%address, error = &error as &dyn std::error::Error, "SQL connection ended");
             }
         });
-        Self { client, task, awaits_response: false }
+        Self { client, task, awaits_response: false, cluster_id: None }
     }
 
     /// Returns `true` if the connection is open and has no response outstanding.

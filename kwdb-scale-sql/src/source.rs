@@ -6,11 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use kwdb_scale_core::ports::{FactSource, PortError, PortErrorKind, SettingsControl, distance};
+use kwdb_scale_core::ports::{
+    FactSource, PortError, PortErrorKind, SettingsControl, distance, other_cluster_error,
+};
 use kwdb_scale_core::rows::{Answer, Query, Rows};
 use kwdb_scale_core::start_command::{self, StartCommand};
 use kwdb_scale_core::statement;
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::topology::{Address, ClusterId};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -34,6 +36,7 @@ use crate::touch::touch_ranges;
 #[derive(Clone)]
 pub struct SqlSource {
     inner: Arc<Inner>,
+    expected: Option<ClusterId>,
 }
 
 struct Inner {
@@ -89,7 +92,17 @@ impl SqlSource {
     pub(crate) fn new(builder: SqlSourceBuilder) -> Result<Self, PortError> {
         let connector = Connector::new(&builder)?;
         let SqlSourceBuilder { seeds, deadline, .. } = builder;
-        Ok(Self { inner: Arc::new(Inner { seeds, connector, deadline, nodes: Mutex::default() }) })
+        Ok(Self {
+            inner: Arc::new(Inner { seeds, connector, deadline, nodes: Mutex::default() }),
+            expected: None,
+        })
+    }
+
+    /// Returns a source that shares these connections, but uses only those that lead to cluster `id`. On any
+    /// other, everything but [`Query::Cluster`] fails with [`Unreachable`](PortErrorKind::Unreachable).
+    #[must_use]
+    pub fn in_cluster(&self, id: ClusterId) -> Self {
+        Self { inner: self.inner.clone(), expected: Some(id) }
     }
 
     /// Runs a query on the first of `gateways` that responds.
@@ -273,11 +286,11 @@ impl SqlSource {
                 None => self.connect(gateway, is_first_query).await?,
             };
 
-            let began = tokio::time::Instant::now();
-            let answer = connection.query_text(sql).await;
-            if is_first_query && answer.is_ok() {
-                connector.note_round_trip(began.elapsed());
-            }
+            let answer = if is_first_query {
+                self.identify(gateway, &mut connection).await.map(Ok)
+            } else {
+                self.query_if_expected(gateway, &mut connection, sql).await
+            };
             // A long answer or a lost packet takes more than one round trip.
             distance::allow(connector.round_trip() * 3);
 
@@ -285,7 +298,7 @@ impl SqlSource {
                 state.connection = Some(connection);
             }
             let error = match answer {
-                Ok(text) => return Ok(text),
+                Ok(result) => return result,
                 Err(error) => error,
             };
 
@@ -304,6 +317,41 @@ impl SqlSource {
             }
             retries_left -= 1;
         }
+    }
+
+    /// Runs [`Query::Cluster`], whose answer holds as long as the connection lasts.
+    async fn identify(
+        &self,
+        gateway: &Address,
+        connection: &mut Connection,
+    ) -> Result<TextRows, tokio_postgres::Error> {
+        let began = tokio::time::Instant::now();
+        let text = connection.query_text(&statement::sql(&Query::Cluster)).await?;
+        self.inner.connector.note_round_trip(began.elapsed());
+
+        let answer = statement::parse(&Query::Cluster, gateway, &text.columns, &text.rows);
+        if let Ok(Answer { rows: Rows::Cluster(row), .. }) = answer {
+            connection.cluster_id = Some(row.cluster_id);
+        }
+        Ok(text)
+    }
+
+    /// The inner error says that the statement was not sent.
+    async fn query_if_expected(
+        &self,
+        gateway: &Address,
+        connection: &mut Connection,
+        sql: &str,
+    ) -> Result<Result<TextRows, PortError>, tokio_postgres::Error> {
+        if let Some(expected) = &self.expected {
+            if connection.cluster_id.is_none() {
+                self.identify(gateway, connection).await?;
+            }
+            if let Some(other) = connection.cluster_id.as_ref().filter(|found| *found != expected) {
+                return Ok(Err(other_cluster_error(gateway, other, expected)));
+            }
+        }
+        connection.query_text(sql).await.map(Ok)
     }
 }
 

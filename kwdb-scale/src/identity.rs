@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::distance::unless_silent;
-use kwdb_scale_core::ports::{Journals, PortErrorKind};
+use kwdb_scale_core::ports::{FactSource, Journals, PortError, PortErrorKind, other_cluster_error};
+use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, ClusterId};
 use kwdb_scale_local::FileJournals;
 
@@ -187,5 +189,20 @@ impl Cluster {
         let late =
             Error::unreadable(PortErrorKind::Deadline, "the cluster cannot be read: no node answers in time");
         unless_silent(OPTIONAL_READ_DEADLINE, tokio::time::sleep, self.id()).await.unwrap_or(Err(late))
+    }
+}
+
+/// Fails unless the observed cluster answers SQL at `address`.
+pub(crate) async fn greet_member(
+    facts: &dyn FactSource,
+    observation: &Observation,
+    address: &Address,
+) -> Result<(), PortError> {
+    let answer = facts.fetch(address, &Query::Cluster).await?;
+    match (answer.rows, observation.cluster_id.known()) {
+        (Rows::Cluster(row), Some(ours)) if row.cluster_id != *ours => {
+            Err(other_cluster_error(address, row.cluster_id, ours))
+        }
+        _ => Ok(()),
     }
 }

@@ -4,9 +4,9 @@ use std::fmt::Debug;
 
 use async_trait::async_trait;
 
-use super::{PortError, PortErrorKind};
+use super::PortError;
 use crate::rows::{Answer, Query};
-use crate::topology::{Address, ClusterId};
+use crate::topology::Address;
 
 /// Runs a fixed set of [queries](Query) and returns typed rows.
 ///
@@ -25,14 +25,4 @@ pub trait FactSource: Debug + Send + Sync {
     /// Read-only. May be repeated or dropped at any time. Fails with
     /// [`Deadline`](super::PortErrorKind::Deadline) when the implementation's own deadline expires.
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError>;
-}
-
-/// Returns the error for a member's address at which another cluster answers. That counts as a missing route.
-#[doc(hidden)]
-pub fn other_cluster_error(address: &Address, found: &ClusterId, expected: &ClusterId) -> PortError {
-    let message = format!(
-        "{address}: cluster {} answers there instead of {expected}; route that address to the right site",
-        found.as_str().escape_debug()
-    );
-    PortError::new(PortErrorKind::Unreachable, message)
 }

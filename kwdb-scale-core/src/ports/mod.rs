@@ -27,7 +27,7 @@ pub use crate::host_facts::{
 };
 pub use crate::observation::Means;
 pub use crate::topology::Gateway;
-pub use crate::util::port_error::{PortError, PortErrorKind};
+pub use crate::util::port_error::{PortError, PortErrorKind, other_cluster_error};
 pub use async_trait::async_trait;
 pub use certificates::{CertificateControl, CertificateFacts, CertificateState, CertifyHost};
 pub use clock::Clock;
@@ -35,7 +35,7 @@ pub use control::{
     BegunMark, DecommissionControl, DecommissionStatus, Enqueued, RaftProgress, ReplicateQueue,
     SettingsControl,
 };
-pub use facts::{FactSource, other_cluster_error};
+pub use facts::FactSource;
 pub use hooks::HookRunner;
 pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spawned};
 pub use journal::{Journal, Journals};

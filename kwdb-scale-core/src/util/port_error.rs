@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::error::Error;
-use std::fmt;
+use std::fmt::{self, Display};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -126,7 +126,17 @@ impl PortError {
     }
 }
 
-impl fmt::Display for PortError {
+/// Returns the error for a member's address at which another cluster answers. That counts as a missing route.
+#[doc(hidden)]
+pub fn other_cluster_error(address: impl Display, found: impl Display, expected: impl Display) -> PortError {
+    let message = format!(
+        "{address}: cluster {} answers there instead of {expected}; route that address to the right site",
+        found.to_string().escape_debug()
+    );
+    PortError::new(PortErrorKind::Unreachable, message)
+}
+
+impl Display for PortError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }

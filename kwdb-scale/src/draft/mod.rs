@@ -12,13 +12,13 @@ use futures_util::future::join_all;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::{FactSource, HostFacts};
-use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::start_command::StartCommand;
 use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use toml::Table;
 
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
+use crate::identity::greet_member;
 use crate::network::{is_own_address, resolve};
 use crate::spec::{ClusterSpec, HostSpec, Transport};
 use host::HostDraft;
@@ -102,7 +102,7 @@ impl ClusterBuilder {
 /// Returns `false` if only the seed answers, as through a tunnel.
 async fn does_any_member_answer(facts: &dyn FactSource, observation: &Observation) -> bool {
     let addresses = observation.of_class(NodeClass::Member).filter_map(|node| node.sql_address.known());
-    let answers = join_all(addresses.map(|address| facts.fetch(address, &Query::Cluster))).await;
+    let answers = join_all(addresses.map(|address| greet_member(facts, observation, address))).await;
     answers.iter().any(Result::is_ok)
 }
 

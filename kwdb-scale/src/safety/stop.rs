@@ -16,6 +16,7 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 use super::{Answer, SharedMachine, Untested, objection};
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::identity::greet_member;
 use crate::review::OnWait;
 
 /// The nodes that [`Cluster::ok_to_stop`] is asked about, and how long it waits for a yes.
@@ -183,7 +184,7 @@ impl Cluster {
     async fn object_to_silent_members(&self, observation: &Observation, stopping: &[NodeId]) -> Vec<Finding> {
         let facts = self.ports().facts;
         let others = observation.of_class(NodeClass::Member).filter(|node| !stopping.contains(&node.id));
-        let objections = join_all(others.map(|node| object_if_silent(&*facts, node))).await;
+        let objections = join_all(others.map(|node| object_if_silent(&*facts, observation, node))).await;
         objections.into_iter().flatten().collect()
     }
 
@@ -219,9 +220,9 @@ impl Cluster {
     }
 }
 
-async fn object_if_silent(facts: &dyn FactSource, node: &Node) -> Option<Finding> {
+async fn object_if_silent(facts: &dyn FactSource, observation: &Observation, node: &Node) -> Option<Finding> {
     let why = match node.sql_address.known() {
-        Some(address) => facts.fetch(address, &Query::Cluster).await.err()?.chain(),
+        Some(address) => greet_member(facts, observation, address).await.err()?.chain(),
         None => "its SQL address is unknown".to_owned(),
     };
     let cure = "wait 15 s, after which the cluster knows whether it is down, and try again";

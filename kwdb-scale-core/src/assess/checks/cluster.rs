@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use super::{Problem, known_or};
 use crate::assess::{Context, Remedy};
 use crate::fact::Fact;
-use crate::observation::View;
+use crate::observation::{Observation, View};
 use crate::policy::CONNECTION_LIMIT;
 use crate::topology::{NodeClass, NodeId};
+use crate::util::port_error::other_cluster_error;
 
 pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
@@ -177,7 +178,7 @@ pub(super) fn check_route(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     let advertised = Vec::from_iter(obs.nodes.values().filter_map(|node| node.sql_address.known()));
     let direct = Vec::from_iter(obs.other_views.iter().filter(|view| advertised.contains(&&view.gateway)));
-    let errors = Vec::from_iter(direct.iter().filter_map(|view| view.node.why_unknown()));
+    let errors = Vec::from_iter(direct.iter().filter_map(|view| why_unrouted(obs, view)));
     if advertised.contains(&&obs.gateway) || direct.is_empty() || errors.len() < direct.len() {
         return Vec::new();
     }
@@ -187,7 +188,16 @@ pub(super) fn check_route(cx: &Context<'_>) -> Vec<Problem> {
         format!("the seed {} answers, but no member does at its own address: {addresses}", obs.gateway);
     let cure = "give this machine a route to the advertised addresses, such as a VPN, or run at the site; a tunnel \
                 or a forwarded port is not enough";
-    vec![Problem::new(message).evidence(errors.into_iter().map(str::to_owned)).cure(cure).after_secs(10)]
+    vec![Problem::new(message).evidence(errors).cure(cure).after_secs(10)]
+}
+
+fn why_unrouted(obs: &Observation, view: &View) -> Option<String> {
+    match view.cluster_id.known().zip(obs.cluster_id.known()) {
+        Some((theirs, ours)) if theirs != ours => {
+            Some(other_cluster_error(&view.gateway, theirs, ours).to_string())
+        }
+        _ => view.node.why_unknown().map(str::to_owned),
+    }
 }
 
 pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
