@@ -9,10 +9,12 @@ use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
 use crate::start_command::{ListenFlags, Mapping, MemoryFlags};
-use crate::topology::Address;
+use crate::topology::{Address, ClusterId};
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Setup {
+    /// The cluster that answers the host at a member's address. `None` if it could not ask.
+    pub(crate) cluster: Option<ClusterId>,
     /// The machine's own host name.
     pub(crate) name: Option<String>,
     /// The IP addresses of the DNS name that the host is configured to advertise, as the machine resolves it.

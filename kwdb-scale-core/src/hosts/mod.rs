@@ -8,3 +8,4 @@ pub mod kwbase;
 pub mod owner;
 pub(crate) mod probe;
 mod reply;
+mod site;

@@ -10,16 +10,26 @@ use super::Observation;
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::request::Inventory;
-use crate::topology::{Address, HostName, NodeClass, NodeId};
+use crate::topology::{Address, ClusterId, HostName, NodeClass, NodeId};
 
-/// A machine that has answered for a host, but has neither its store nor its address.
+/// A machine that has answered for a host, but is another one, or may be.
 #[doc(hidden)]
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Mismatch {
     host: HostName,
-    address: Address,
-    /// The node whose store or address it has. Without one, NAT or a container may be the reason.
-    pub other: Option<NodeId>,
+    sign: Sign,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+enum Sign {
+    /// It has neither the host's store nor this address. NAT or a container may be the reason.
+    Lacks(Address),
+    /// It has the store or the address of `node`, instead of `address`.
+    OtherNode {
+        address: Address,
+        node: NodeId,
+    },
+    OtherCluster(ClusterId),
 }
 
 impl Mismatch {
@@ -29,6 +39,12 @@ impl Mismatch {
     /// Returns a mismatch if the machine that gave `facts` is not the one at `address`. Returns `None` if it
     /// is, or if that cannot be told.
     pub fn find(obs: &Observation, facts: &HostFacts, address: &Address) -> Option<Self> {
+        if let Some(ours) = obs.cluster_id.known()
+            && let Some(mismatch) = Self::of_cluster(&facts.host, facts.setup.cluster.as_ref(), ours)
+        {
+            return Some(mismatch);
+        }
+
         // The signs are the machine's own addresses, and those that its stores and processes advertise. The
         // old store of a node at `address`, moved aside, identifies the machine too.
         let signs = facts.signs();
@@ -40,7 +56,17 @@ impl Mismatch {
         // Find the node whose machine has answered instead. Of several, the one with the highest id is named.
         let mut present = obs.nodes.values().filter(|node| node.class != NodeClass::Removed);
         let other = present.rfind(|node| node.address.known().is_some_and(|address| signs.show(address)));
-        Some(Self { host: facts.host.clone(), address: address.clone(), other: other.map(|node| node.id) })
+        let sign = match other {
+            Some(node) => Sign::OtherNode { address: address.clone(), node: node.id },
+            None => Sign::Lacks(address.clone()),
+        };
+        Some(Self { host: facts.host.clone(), sign })
+    }
+
+    /// `answer` is the cluster that has answered the host at the addresses of our members.
+    pub(crate) fn of_cluster(host: &HostName, answer: Option<&ClusterId>, ours: &ClusterId) -> Option<Self> {
+        let other = answer.filter(|answer| *answer != ours)?;
+        Some(Self { host: host.clone(), sign: Sign::OtherCluster(other.clone()) })
     }
 
     /// Compares each inspected host with its configured address.
@@ -52,33 +78,43 @@ impl Mismatch {
         mismatches.collect()
     }
 
-    /// Returns `true` if the machine is known to be that of another node.
-    pub fn is_other_node(&self) -> bool {
-        self.other.is_some()
+    /// Returns `true` if the machine is known to be another one.
+    pub fn is_certain(&self) -> bool {
+        !matches!(self.sign, Sign::Lacks(_))
+    }
+
+    pub(crate) fn is_other_cluster(&self) -> bool {
+        matches!(self.sign, Sign::OtherCluster(_))
     }
 
     /// Returns what a person should do.
     pub fn cure(&self) -> String {
-        let host = &self.host;
-        let correction = format!("correct transport or ssh of host {host} in the configuration");
-        if self.is_other_node() {
-            return correction;
+        let correction = format!("correct transport or ssh of host {} in the configuration", self.host);
+        match self.sign {
+            Sign::Lacks(_) => {
+                format!("{correction}, unless that is the right machine, behind NAT or with a container")
+            }
+            Sign::OtherNode { .. } => correction,
+            Sign::OtherCluster(_) => {
+                format!("{correction}, or its route in ssh_config; give each site its own config in [ssh]")
+            }
         }
-        format!("{correction}, unless that is the right machine, behind NAT or with a container")
     }
 }
 
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, address, other } = self;
-        match other {
-            Some(node) => {
-                write!(f, "commands for host {host} ({address}) reach another machine, that of {node}")
+        write!(f, "commands for host {} ", self.host)?;
+        match &self.sign {
+            Sign::Lacks(address) => {
+                write!(f, "reach a machine that lacks its store and its address {address}")
             }
-            None => write!(
-                f,
-                "commands for host {host} reach a machine that lacks its store and its address {address}"
-            ),
+            Sign::OtherNode { address, node } => {
+                write!(f, "({address}) reach another machine, that of {node}")
+            }
+            Sign::OtherCluster(other) => {
+                write!(f, "reach another site, where cluster {other} answers at the members' addresses")
+            }
         }
     }
 }
@@ -96,7 +132,7 @@ impl Observation {
     /// login for host n4 has reached the machine of node 2, the facts of n4 become unknown.
     pub(crate) fn without_other_machines(&self, mismatches: &BTreeMap<HostName, Mismatch>) -> Cow<'_, Self> {
         let mut observation = Cow::Borrowed(self);
-        for (host, mismatch) in mismatches.iter().filter(|(_, mismatch)| mismatch.is_other_node()) {
+        for (host, mismatch) in mismatches.iter().filter(|(_, mismatch)| mismatch.is_certain()) {
             let why = format!("{mismatch}; {}", mismatch.cure());
             observation.to_mut().hosts.insert(host.clone(), Fact::Unknown(why));
         }

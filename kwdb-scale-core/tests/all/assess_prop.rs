@@ -256,6 +256,7 @@ fn needed_replicas(factor: u32, members: u32) -> u32 {
 /// Checks that the generated clusters cannot trigger, or that depend only on the request.
 const NOT_COVERED: &[&str] = &[
     "plan-facts",
+    "host-identity",
     "hooks",
     "custom-check",
     "replica-rows",

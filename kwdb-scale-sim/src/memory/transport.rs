@@ -213,6 +213,10 @@ fn recognise_program(argv: &[String]) -> Result<Program<'_>, PortError> {
 
     match command {
         [first, ..] if file_name(first) == "kwbase" => Ok(Program::Kwbase(command)),
+        // A world has only one cluster, so the question that precedes an action is skipped.
+        [_shell, _dash_c, _script, script_name, action @ ..] if script_name == "kwdb-scale-site" => {
+            recognise_program(action)
+        }
         // The inspection runs under the script name `sh`.
         [_shell, dash_c, _script, script_name, rest @ ..] if dash_c == "-c" && script_name == "sh" => {
             Ok(Program::Inspect(rest))

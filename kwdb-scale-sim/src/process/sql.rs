@@ -294,6 +294,7 @@ fn constant_text(value: Value, user: &str, cluster: &Cluster) -> String {
     match value {
         Value::Text(text) => text.to_owned(),
         Value::Version => VERSION.to_owned(),
+        Value::ClusterId => cluster.cluster_id.to_string(),
         Value::User => user.to_owned(),
         Value::Now => cluster.now().strftime("%Y-%m-%d %H:%M:%S.%6f+00:00").to_string(),
     }

@@ -68,6 +68,7 @@ pub(super) enum Statement {
 pub(super) enum Value {
     Text(&'static str),
     Version,
+    ClusterId,
     Now,
     User,
 }
@@ -81,6 +82,9 @@ impl Statement {
         match lower.as_slice() {
             ["select", "1"] => Some(Self::Constant("?column?", Value::Text("1"))),
             ["select", "version", "(", ")"] => Some(Self::Constant("version", Value::Version)),
+            ["select", "kwdb_internal", ".", "cluster_id", "(", ")"] => {
+                Some(Self::Constant("kwdb_internal.cluster_id", Value::ClusterId))
+            }
             ["select", "now", "(", ")"] => Some(Self::Constant("now", Value::Now)),
             ["select", "current_user"] | ["select", "current_user", "(", ")"] => {
                 Some(Self::Constant("current_user", Value::User))

@@ -68,7 +68,7 @@ impl Loss<'_> {
         // The configured login of the lost host may lead to another machine, which says nothing about the
         // lost node.
         let mismatch = Mismatch::find_all(&review.observation, &request.inventory).remove(self.host);
-        let is_other_machine = mismatch.as_ref().is_some_and(|mismatch| mismatch.is_other_node());
+        let is_other_machine = mismatch.as_ref().is_some_and(|mismatch| mismatch.is_certain());
         let route = if is_other_machine { Route::Wrong } else { Route::Trusted };
 
         // If the only refusal is that the node still runs, the checks are repeated below as if its machine

@@ -171,7 +171,7 @@ fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortE
 /// Objects to a wipe because the machine that has answered for a host may not be the node's.
 fn other_machine_objection(mismatch: &Mismatch) -> Finding {
     let mut cure = mismatch.cure();
-    if !mismatch.is_other_node() {
+    if !mismatch.is_certain() {
         cure.push_str(
             "; if it is, check there that no kwbase runs, and that no unit or container would start one",
         );

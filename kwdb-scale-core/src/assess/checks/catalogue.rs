@@ -790,12 +790,13 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: Mismatch::CHECK,
-        what: "the machine that answers for a host has its store or its address",
-        source: "a copied `transport`, or a typo in `ssh`, leads to another machine",
-        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
-        repair: Same,
+        what: "no other cluster answers a host at the members' addresses; a machine that lacks the host's store and \
+               address is only warned of",
+        source: "a copied `transport`, a typo in `ssh`, or another site's bastion leads to another machine",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
+        repair: Refuses(WrongTarget),
         inputs: &[Cluster, Hosts],
-        when: &[Plan, Start],
+        when: &[Plan, Start, Installed],
         subject: None,
         run: hosts::find_mismatches,
     },

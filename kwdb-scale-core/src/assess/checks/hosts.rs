@@ -7,12 +7,13 @@ use super::subjects::{comma_separated, is_installed_by, joining, reinspect_cure}
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
+use crate::observation::Mismatch;
 use crate::topology::{HostName, NodeClass, is_wildcard_host};
 use crate::version::Version;
 
 pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for host in &cx.change.add {
+    for host in cx.change.add.iter().filter(|host| !is_at_other_site(cx, host)) {
         let why = match cx.obs.hosts.get(host) {
             Some(Fact::Known(_)) => continue,
             Some(Fact::Unknown(why)) => why.as_str(),
@@ -27,6 +28,7 @@ pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !is_gone(cx, host));
     others
+        .filter(|(host, _)| !is_at_other_site(cx, host))
         .filter_map(|(host, facts)| Some((host, facts.why_unknown()?)))
         .map(|(host, why)| {
             Problem::new(format!("host {host} could not be inspected: {why}"))
@@ -40,21 +42,32 @@ fn is_gone(cx: &Context<'_>, host: &HostName) -> bool {
     cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host))
 }
 
-/// Warns of hosts whose login may lead to the wrong machine, for example if that of host n4 reaches the
-/// machine of node 2.
+/// Warns of hosts whose login may lead to the wrong machine, and refuses if it leads to another site.
 pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, mismatch) in &cx.mismatches {
         if is_gone(cx, host) && !cx.change.add.contains(host) {
             let message = format!("{mismatch}, so the node of {host} may still run");
             let cure = format!("make sure that the real {host} is off, or {}", mismatch.cure());
-            found.push(Problem::new(message).cure(cure));
-        } else if !mismatch.is_other_node() {
+            found.push(Problem::new(message).cure(cure).warn_if(true));
+        } else if mismatch.is_other_cluster() {
+            let can_do_without = cx.is_repair() && are_joining_proven(cx);
+            found.push(Problem::new(mismatch.to_string()).cure(mismatch.cure()).warn_if(can_do_without));
+        } else if !mismatch.is_certain() {
             // If it certainly was another node's machine, other checks report the host as not inspected.
-            found.push(Problem::new(mismatch.to_string()).cure(mismatch.cure()));
+            found.push(Problem::new(mismatch.to_string()).cure(mismatch.cure()).warn_if(true));
         }
     }
     found
+}
+
+/// A bare machine cannot ask, so only the members' hosts show where the logins lead.
+fn are_joining_proven(cx: &Context<'_>) -> bool {
+    cx.change.add.iter().all(|host| cx.host_facts(host).is_some_and(|facts| facts.setup.cluster.is_some()))
+}
+
+fn is_at_other_site(cx: &Context<'_>, host: &HostName) -> bool {
+    cx.mismatches.get(host).is_some_and(Mismatch::is_other_cluster)
 }
 
 /// The words of the dynamic linker.

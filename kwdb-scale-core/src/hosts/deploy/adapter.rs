@@ -17,6 +17,7 @@ use crate::fact::Fact;
 use crate::host_facts::Owner;
 use crate::hosts::kwbase::{HostError, Kwbase, KwbaseHost, PROGRAM, Security};
 use crate::hosts::reply::Reply;
+use crate::hosts::site::{Ask, ExpectedCluster};
 use crate::installation::{self, InstallHost};
 use crate::ports::{
     BegunWork, ClearData, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState,
@@ -79,6 +80,22 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             on_machines.replace_host(host);
         }
         Ok(Self { kwbase, machines: on_machines, hosts: hosts_by_name })
+    }
+
+    /// Returns an adapter that acts only on the hosts of one cluster. See [`Kwbase::in_cluster`].
+    #[must_use]
+    pub fn in_cluster(&self, expected: ExpectedCluster) -> Self {
+        // Only the machine can ask while its container is stopped.
+        self.with_machines(self.machines.in_cluster(expected))
+    }
+
+    pub(super) fn for_action(&self, ask: Ask) -> Self {
+        self.with_machines(self.machines.for_action(ask))
+    }
+
+    fn with_machines(&self, machines: Kwbase<H>) -> Self {
+        let kwbase = self.kwbase.through(machines.transport().clone());
+        Self { kwbase, machines, hosts: self.hosts.clone() }
     }
 
     /// Returns the wrapped kwbase adapter.
@@ -193,7 +210,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         let Some(deploy) = self.hosts.get(&node.host) else { return self.kwbase.start(node).await };
-        self.join(deploy, node).await
+        self.for_action(Ask::Again).join(deploy, node).await
     }
 
     fn owned(&self) -> BTreeSet<HostName> {

@@ -11,6 +11,7 @@ use super::script::READ_TIMEOUT;
 use crate::fact::Fact;
 use crate::hosts::certs::{archive, brief, find_archive, put_archive, remove_archive, remove_partial_upload};
 use crate::hosts::command::{KwbaseHost, Security};
+use crate::hosts::site::{Ask, SiteTransport};
 use crate::ports::{
     AuthorityFacts, CertificateControl, CertificateFacts, CertificateState, CertifyHost, HostTransport,
     PortError, PortErrorKind,
@@ -49,7 +50,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         Ok(Some(ArchiveTarget { deploy, machine: machine.clone() }))
     }
 
-    fn transport(&self) -> &Arc<H> {
+    fn transport(&self) -> &Arc<SiteTransport<H>> {
         self.kwbase.transport()
     }
 }
@@ -111,7 +112,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         // The commands below share the job's deadline. The two that transfer the archive get more of it.
         let command_limit = job.deadline / 8;
         let transfer_limit = job.deadline / 4;
-        let transport = self.transport();
+        let action = self.for_action(Ask::Again);
+        let transport = action.transport();
 
         // The user who issues the certificates there must be able to read the key.
         let mode = self.inspect_installation(deploy, &machine).await?.check_usable(deploy)?;
@@ -158,10 +160,11 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         };
 
         let command_limit = job.deadline / 2;
-        self.clean_join_leftovers(deploy).await?;
+        let action = self.for_action(Ask::Again);
+        action.clean_join_leftovers(deploy).await?;
         // `fresh` says that the host had no archive before, so this one is the operation's.
         if job.fresh {
-            remove_archive(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
+            remove_archive(action.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
         }
         self.kwbase.require_authority()?.issuer.clean(&job.tag, command_limit).await
     }
@@ -174,7 +177,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         };
 
         let command_limit = job.deadline / 2;
-        remove_partial_upload(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
+        let action = self.for_action(Ask::Again);
+        remove_partial_upload(action.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
         self.kwbase.require_authority()?.issuer.clean(&job.tag, command_limit).await
     }
 }

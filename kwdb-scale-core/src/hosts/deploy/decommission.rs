@@ -15,6 +15,7 @@ use super::script::{
 use crate::host_facts::InstallMethod;
 use crate::hosts::command::parse::StatusRow;
 use crate::hosts::kwbase::{KwbaseHost, first_found, search};
+use crate::hosts::site::Ask;
 use crate::ports::{
     BegunMark, DecommissionControl, DecommissionStatus, Gateway, HostTransport, PortError, PortErrorKind,
     Spawned,
@@ -36,10 +37,11 @@ impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         // The inspection, the script and the count of replicas share the deadline equally.
         let time_limit = deadline / MARKING_PARTS;
-        self.decommission(via, nodes, time_limit).await?;
+        let action = self.for_action(Ask::Again);
+        action.decommission(via, nodes, time_limit).await?;
         // The script only reports that it began. kwbase gets the counts from the server, and marks the nodes
         // on other hosts.
-        self.kwbase.mark(via, nodes, time_limit).await
+        action.kwbase.mark(via, nodes, time_limit).await
     }
 
     /// Uses kwbase, because the script would have to run on the node's own host, which is gone.
@@ -218,7 +220,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let tidied = hosts.map(|deploy| async move {
             let host_config = self.kwbase.require_host(&deploy.name)?;
             let argv = script_argv(TIDY_SCRIPT, [deploy.install_dir.clone()]);
-            self.kwbase.run_script(host_config, argv, READ_TIMEOUT).await
+            self.kwbase.for_action(Ask::UnlessAnswered).run_script(host_config, argv, READ_TIMEOUT).await
         });
         for error in join_all(tidied).await.into_iter().filter_map(Result::err) {
             tracing::info!(error = %error.chain(), "the loop of deploy.sh decommission may still be running");

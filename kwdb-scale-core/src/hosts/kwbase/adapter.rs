@@ -20,7 +20,8 @@ use crate::hosts::command::{
 use crate::hosts::install::{self, Installer, Remote};
 use crate::hosts::owner;
 use crate::hosts::probe::read::{self, RoundTrip};
-use crate::hosts::probe::{ExtraScript, MayRoot};
+use crate::hosts::probe::{ExtraScript, MayRoot, Question};
+use crate::hosts::site::{Ask, ExpectedCluster, SiteTransport};
 use crate::installation::{InstallAction, InstallHost, Installation};
 use crate::logout::Logout;
 use crate::ports::{
@@ -43,7 +44,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// on the control host.
 #[derive(Debug)]
 pub struct Kwbase<H: HostTransport + ?Sized> {
-    pub(super) transport: Arc<H>,
+    pub(super) transport: Arc<SiteTransport<H>>,
     pub(super) hosts: BTreeMap<HostName, KwbaseHost>,
     control: Option<HostName>,
     clock: Option<Arc<dyn Clock>>,
@@ -86,7 +87,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
 
         Ok(Self {
-            transport,
+            transport: Arc::new(SiteTransport::new(transport)),
             hosts: map,
             control: None,
             clock: None,
@@ -153,12 +154,28 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self
     }
 
+    /// Returns an adapter that asks a host which cluster answers it, in each inspection and before each action.
+    /// If that is not the expected one, the action fails with [`Config`](PortErrorKind::Config). A host that
+    /// cannot ask is trusted. A recommission may be urgent, so it uses this adapter's last answer if it has one.
+    #[must_use]
+    pub fn in_cluster(&self, expected: ExpectedCluster) -> Self {
+        self.through(Arc::new(self.transport.in_cluster(expected, self.hosts.clone())))
+    }
+
+    pub(crate) fn for_action(&self, ask: Ask) -> Self {
+        self.through(Arc::new(self.transport.for_action(ask)))
+    }
+
+    pub(crate) fn through(&self, transport: Arc<SiteTransport<H>>) -> Self {
+        Self { transport, ..self.clone() }
+    }
+
     /// Returns the configuration of a host.
     pub fn host(&self, name: &HostName) -> Option<&KwbaseHost> {
         self.hosts.get(name)
     }
 
-    pub(crate) fn transport(&self) -> &Arc<H> {
+    pub(crate) fn transport(&self) -> &Arc<SiteTransport<H>> {
         &self.transport
     }
 
@@ -196,7 +213,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         host: &HostName,
         model: &HostName,
         deadline: Duration,
-    ) -> Result<Installer<'_, H>, PortError> {
+    ) -> Result<Installer<'_, SiteTransport<H>>, PortError> {
         let transport = &*self.transport;
         Ok(Installer {
             host: Remote { transport, host: self.require_host(host)?, deadline },
@@ -428,21 +445,23 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let when_needed = self.sudo.when_needed(&host.name);
         let at_first = if also.is_some() { when_needed } else { self.sudo.at_first(&host.name) };
 
-        let report = self.probe_once(host, also.clone(), at_first).await?;
+        let mut question = inspect::question(host, self.ca_key_path_on(&host.name), also, at_first);
+        question.cluster = self.transport.question_for_inspection(&host.name);
+        let mut report = self.probe_once(host, &question).await?;
+        let cluster = report.setup.cluster.clone();
+        if question.cluster.is_some() {
+            self.transport.note_answer(&host.name, cluster.as_ref());
+        }
+
         if at_first != when_needed && sudo::lacks_root(host, &report) {
-            return self.probe_once(host, also, when_needed).await;
+            report =
+                self.probe_once(host, &Question { may_root: when_needed, cluster: None, ..question }).await?;
+            report.setup.cluster = cluster;
         }
         Ok(report)
     }
 
-    async fn probe_once(
-        &self,
-        host: &KwbaseHost,
-        also: Option<ExtraScript>,
-        may_root: MayRoot,
-    ) -> Result<read::Report, PortError> {
-        let question = inspect::question(host, self.ca_key_path_on(&host.name), also, may_root);
-
+    async fn probe_once(&self, host: &KwbaseHost, question: &Question) -> Result<read::Report, PortError> {
         let now = || self.clock.as_ref().map(|clock| clock.now());
         if self.clock.is_some() {
             // Connect first, so that the handshake and the login do not inflate the round trip that measures
@@ -451,21 +470,21 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
 
         let sent = now();
-        let output = match self.run(host, &inspect::command(host, &question), READ_TIMEOUT).await {
+        let output = match self.run(host, &inspect::command(host, question), READ_TIMEOUT).await {
             Ok(output) => output,
             // The host is reachable, and only the probe failed.
             Err(e) if matches!(e.kind(), PortErrorKind::CommandFailed | PortErrorKind::NotFound) => {
-                return Ok(read::all_unknown(&question, &e.chain()));
+                return Ok(read::all_unknown(question, &e.chain()));
             }
             Err(e) => return Err(e),
         };
         if output.truncated {
-            return Ok(read::all_unknown(&question, "the answer of the host was too long"));
+            return Ok(read::all_unknown(question, "the answer of the host was too long"));
         }
 
         let trip = sent.zip(now()).map(|(sent, answered)| RoundTrip { sent, answered });
-        let report = read::read(&question, &output.stdout, &output.stderr, trip);
-        if may_root == MayRoot::Ask {
+        let report = read::read(question, &output.stdout, &output.stderr, trip);
+        if question.may_root == MayRoot::Ask {
             self.sudo.remember(&host.name, &report.machine.sudo);
         }
         Ok(report)
@@ -551,7 +570,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
         let host = self.command_host(via)?;
         let line = host.node_decommission(&via.address, nodes, Wait::None)?;
         let line = self.add_cluster_name(host, via, line).await;
-        self.run_marking_command(host, &line, nodes, deadline).await
+        self.for_action(Ask::Again).run_marking_command(host, &line, nodes, deadline).await
     }
 
     async fn recommission(
@@ -563,7 +582,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
         let host = self.command_host(via)?;
         let line = host.node_recommission(&via.address, nodes)?;
         let line = self.add_cluster_name(host, via, line).await;
-        self.run_marking_command(host, &line, nodes, deadline).await
+        self.for_action(Ask::UnlessAnswered).run_marking_command(host, &line, nodes, deadline).await
     }
 
     // kwbase cannot read the decommission status without marking the node, so `status` keeps its default,
@@ -615,7 +634,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        self.start_node(node).await
+        self.for_action(Ask::Again).start_node(node).await
     }
 
     async fn plan_install(&self, host: &HostName, model: &HostName) -> Result<Installation, PortError> {
@@ -625,7 +644,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     /// Performs one action of an installation. Before the first, checks that the plan still matches the
     /// model, the member that is copied. That is too slow to repeat, so `verified` remembers it.
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
-        let installer = self.installer(&job.host, &job.installation.model, job.deadline)?;
+        let action = self.for_action(Ask::Again);
+        let installer = action.installer(&job.host, &job.installation.model, job.deadline)?;
         let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
 
         // Removing an installation uses the list of files on the new host, so it must work even if the model
@@ -640,7 +660,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
         let host = self.require_host(host)?;
-        let output = self.run_script(host, owner::action_argv(host, "enable"), deadline).await?;
+        let output = self
+            .for_action(Ask::Again)
+            .run_script(host, owner::action_argv(host, "enable"), deadline)
+            .await?;
         owner::read_process(&host.name, &host.owner, &output.stdout).map(drop)
     }
 
@@ -654,7 +677,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
             .map_err(|e| PortError::new(PortErrorKind::Config, e.to_string()))?;
 
         tracing::debug!(host = %host.name, directories = ?job.directories, "clear old data");
-        let output = self.transport.run(&host.name, &line.command(job.deadline)).await?;
+        let output =
+            self.transport.for_action(Ask::Again).run(&host.name, &line.command(job.deadline)).await?;
         clear::read_summary(host, &output)
     }
 
@@ -665,15 +689,15 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         deadline: Duration,
     ) -> Result<(), PortError> {
         let host = self.require_host(host)?;
-        self.run(host, &start_mode::command(host, mode), deadline).await.map(drop)
+        self.for_action(Ask::Again).run(host, &start_mode::command(host, mode), deadline).await.map(drop)
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        self.drain_node(node).await
+        self.for_action(Ask::Again).drain_node(node).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.stop_node(node).await
+        self.for_action(Ask::Again).stop_node(node).await
     }
 
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
@@ -701,11 +725,12 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if let Some(host) = self.host_of(node) {
             let argv = running::check_argv(host, self.sudo.when_needed(&host.name));
-            let is_running = match self.run_script(host, argv, READ_TIMEOUT).await {
-                Ok(output) => running::read_is_running(host, node, &output.stdout)?,
-                Err(e) if e.kind().is_transient() => return Ok(ProcessState::Unknown),
-                Err(e) => return Err(e),
-            };
+            let is_running =
+                match self.for_action(Ask::UnlessAnswered).run_script(host, argv, READ_TIMEOUT).await {
+                    Ok(output) => running::read_is_running(host, node, &output.stdout)?,
+                    Err(e) if e.kind().is_transient() => return Ok(ProcessState::Unknown),
+                    Err(e) => return Err(e),
+                };
             match is_running {
                 Some(true) => return Ok(ProcessState::Running),
                 Some(false) => return Ok(ProcessState::Stopped),

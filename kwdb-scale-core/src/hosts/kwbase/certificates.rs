@@ -13,6 +13,7 @@ use crate::certificate::Certificate;
 use crate::fact::Fact;
 use crate::hosts::certs::{CertificateDirectory, IssueOrder, certificate_faults, node_names};
 use crate::hosts::command::{KwbaseHost, Security};
+use crate::hosts::site::{Ask, SiteTransport};
 use crate::ports::{
     AuthorityFacts, AuthorityKeyFile, CertificateControl, CertificateFacts, CertificateState, CertifyHost,
     HostTransport, PortError, PortErrorKind,
@@ -33,7 +34,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         &'a self,
         job: &'a CertifyHost,
         deadline: Duration,
-    ) -> Result<CertificateDirectory<'a, H>, PortError> {
+    ) -> Result<CertificateDirectory<'a, SiteTransport<H>>, PortError> {
         let host = self.require_host(&job.host)?;
         let Security::Certs { certs_dir } = &host.security else {
             let text = format!("host {} is configured insecure: it needs no certificates", host.name);
@@ -63,7 +64,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     /// unless they have the certificate authority (CA) and the names that `order` asks for.
     async fn stage_certificates(
         &self,
-        directory: &CertificateDirectory<'_, H>,
+        directory: &CertificateDirectory<'_, SiteTransport<H>>,
         job: &CertifyHost,
         order: &IssueOrder,
     ) -> Result<(), PortError> {
@@ -119,7 +120,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     /// With `drop_ca_key`, the old `ca.key` does not stay beside the new certificates.
     async fn commit_or_roll_back(
         &self,
-        directory: &CertificateDirectory<'_, H>,
+        directory: &CertificateDirectory<'_, SiteTransport<H>>,
         job: &CertifyHost,
         drop_ca_key: bool,
     ) -> Result<(), PortError> {
@@ -266,7 +267,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         // slow on a busy machine.
         let command_limit = job.deadline / 12;
         let issue_limit = job.deadline / 4;
-        let directory = self.certificate_directory(job, command_limit)?;
+        let action = self.for_action(Ask::Again);
+        let directory = action.certificate_directory(job, command_limit)?;
         let order = self.issue_order(job, issue_limit)?;
 
         // Clean up after an interrupted attempt.
@@ -276,7 +278,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
             directory.clean().await?;
         }
 
-        let staging = self.certificate_directory(job, issue_limit)?;
+        let staging = action.certificate_directory(job, issue_limit)?;
         if let Err(e) = self.stage_certificates(&staging, job, &order).await {
             // Remove the staged files. If the host is unreachable, the next inspection reports them as
             // leftovers.
@@ -296,14 +298,15 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
         let command_limit = job.deadline / 2;
         let authority = self.require_authority()?;
-        let directory = self.certificate_directory(job, command_limit)?;
+        let action = self.for_action(Ask::Again);
+        let directory = action.certificate_directory(job, command_limit)?;
         directory.restore(job.fresh, authority.keep_ca_key, job.made.as_deref()).await?;
         authority.issuer.clean(&job.tag, command_limit).await
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
         let command_limit = job.deadline / 2;
-        self.certificate_directory(job, command_limit)?.clean().await?;
+        self.for_action(Ask::Again).certificate_directory(job, command_limit)?.clean().await?;
         self.require_authority()?.issuer.clean(&job.tag, command_limit).await
     }
 }

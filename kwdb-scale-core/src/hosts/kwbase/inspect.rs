@@ -52,6 +52,7 @@ pub(super) fn question(
         authority_key: authority_key.map(str::to_owned),
         directories: stores.chain(series).chain(external).collect(),
         also,
+        cluster: None,
         may_root,
     }
 }

@@ -39,6 +39,7 @@ pub use crate::hosts::command::{
     BRPC_ADDR, CommandError, CommandLine, HTTP_PORT, HostError, KwbaseHost, PORT, PROGRAM,
     PROGRAM_IN_CONTAINER, STORE, Security, StatusOptions, StoreSpec, Wait, error, output, parse, quote,
 };
+pub use crate::hosts::site::ExpectedCluster;
 pub use adapter::Kwbase;
 pub(crate) use adapter::first_found;
 pub use authority::Authority;

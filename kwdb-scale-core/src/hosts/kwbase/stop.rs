@@ -141,7 +141,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         if let Some(policy) = report.kept {
             // Podman before 5.1 cannot remove a container's restart policy. There, only
             // podman-restart.service applies the policy at boot.
-            tracing::warn!(host = %host.name, owner = %host.owner, policy, "the engine cannot change the restart policy");
+            let cluster = self.transport.expected_id().map(|id| id.as_str());
+            tracing::warn!(cluster, host = %host.name, owner = %host.owner, policy, "the engine cannot change the restart policy");
         }
         Ok(())
     }

@@ -38,13 +38,7 @@ version() {
   if [ -z "$path" ] || [ ! -e "$path" ]; then emit "$tag-state absent"
   elif [ ! -f "$path" ] || [ ! -x "$path" ]; then emit "$tag-state denied"
   else
-    # Run the program as its owner, who could otherwise make root run anything. Stay root if setpriv is
-    # missing, or if the owner cannot reach the file, as below /root.
-    drop=
-    if [ ! -O "$path" ] && [ "$(id -u)" = 0 ]; then
-      drop=$(stat -L -c 'setpriv --reuid=%u --regid=%g --clear-groups' -- "$path" 2>/dev/null)
-      $drop test -e "$path" 2>/dev/null || drop=
-    fi
+    drop_to_owner_of "$path"
     # The program is large, and loads slowly on a busy host.
     said=$(bound_secs=20 && bound $drop "$path" version 2>&1 </dev/null)
     emit "$tag-state $?"

@@ -60,8 +60,11 @@ pub(crate) const COMMON: &str = include_str!("common.sh");
 
 /// Defines `pair`, which compares a key with its certificate, `version`, which runs `kwbase version`, and
 /// `run_kwbase`.
-pub(crate) const KEY_AND_VERSION_CHECKS: &str =
-    concat!(include_str!("../command/image.sh"), include_str!("looks.sh"));
+pub(crate) const KEY_AND_VERSION_CHECKS: &str = concat!(
+    include_str!("../command/image.sh"),
+    include_str!("../command/program_owner.sh"),
+    include_str!("looks.sh")
+);
 
 /// Defines `mounts`, which calls a function for each mount point at or below a resolved path. It decodes the
 /// escapes of the kernel's table (`\040`). The script that clears old data uses it too.
@@ -187,6 +190,8 @@ pub(crate) struct Question {
     /// Directories, those that must be empty first.
     pub(crate) directories: Vec<(String, DirectoryUse)>,
     pub(crate) also: Option<ExtraScript>,
+    /// The shell command that prints which cluster answers the host.
+    pub(crate) cluster: Option<String>,
     pub(crate) may_root: MayRoot,
 }
 
@@ -221,8 +226,11 @@ impl Question {
     fn argv_on_machine(&self) -> Vec<String> {
         // `also` is a caller's extra script. It is joined with the probe's own pieces into one script.
         let also = self.also.as_ref().map(ExtraScript::embedded_text).unwrap_or_default();
+        let cluster =
+            self.cluster.as_ref().map(|command| format!("found=$({command})\nemit \"Kcluster $found\"\n"));
         let mut argv: Vec<String> = sh(&[
             CLOCK,
+            &cluster.unwrap_or_default(),
             self.may_root.assignment(),
             MAY_ROOT,
             &also,

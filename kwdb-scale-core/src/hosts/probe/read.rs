@@ -20,7 +20,7 @@ use crate::host_facts::{
 use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
 use crate::start_command::{Arguments, file_name};
-use crate::topology::Address;
+use crate::topology::{Address, ClusterId};
 
 /// The reason if no node is visible, but some may be hidden.
 const HIDDEN: &str = "/proc hides the processes of other users; let commands run as root there (sudo)";
@@ -197,6 +197,7 @@ fn read_items(
         can_authenticate,
         machine,
         setup: Setup {
+            cluster: outer.one("cluster").filter(|id| !id.is_empty()).map(|id| ClusterId::new(text(id))),
             own_ips: resolved_ips(&inner),
             is_simulated: is_simulator(&inner),
             reserved_bytes: reserved_bytes_by_mount(&inner),

@@ -326,11 +326,14 @@ fn describe_pending_action(ctx: &Ctx<'_>) -> String {
     }
 }
 
-/// Returns a stop if the inspected machine is that of another node. An operation can be resumed on another
+/// Returns a stop if the inspected machine is another one. An operation can be resumed on another
 /// machine, where a local host is no longer the same.
 fn stop_if_other_machine(ctx: &Ctx<'_>, facts: &HostFacts) -> Option<Verdict> {
     let entry = ctx.state.ledger.plan.request.inventory.hosts.get(&facts.host)?;
+    // A poll need not have read the cluster's id.
+    let other_site =
+        Mismatch::of_cluster(&facts.host, facts.setup.cluster.as_ref(), &ctx.state.ledger.plan.cluster_id);
     let mismatch =
-        Mismatch::find(ctx.obs, facts, &entry.address).filter(|mismatch| mismatch.is_other_node())?;
+        other_site.or_else(|| Mismatch::find(ctx.obs, facts, &entry.address)).filter(Mismatch::is_certain)?;
     Some(Verdict::stop_with(StopReason::GateClosed, mismatch.to_string(), Vec::new(), vec![mismatch.cure()]))
 }

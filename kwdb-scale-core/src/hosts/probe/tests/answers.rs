@@ -86,6 +86,7 @@ pub(super) fn question() -> Question {
         authority_key: None,
         directories: vec![("/data".into(), DirectoryUse::Store)],
         also: None,
+        cluster: None,
         may_root: MayRoot::Ask,
     }
 }
