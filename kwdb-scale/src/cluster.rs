@@ -11,12 +11,12 @@ use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{
-    Awaited, ObserveError, ObserveOptions, Ports, SeedRules, observe_details, observe_id, observe_nodes,
-    observe_through,
+    Awaited, ObserveError, ObserveOptions, Ports, SeedRules, observe_by_sql, observe_details, observe_hosts,
+    observe_id, observe_nodes,
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
-use kwdb_scale_core::kwbase::KwbaseHost;
+use kwdb_scale_core::kwbase::{ExpectedCluster, KwbaseHost};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
@@ -25,7 +25,7 @@ use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErro
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName};
 
-use crate::access::{Access, no_journal};
+use crate::access::{Access, expected, no_journal};
 use crate::admission::Admission;
 use crate::doubted_ranges::DoubtedRanges;
 use crate::error::Error;
@@ -147,9 +147,19 @@ impl Cluster {
 
     /// Returns the ports, for your own queries: SQL, host inspection, the lock and the clock.
     ///
-    /// Actions through these ports use the command line on hosts, and are not journalled.
+    /// Actions through these ports use the command line on hosts, and are not journalled. They do not test
+    /// which cluster they reach.
     pub fn ports(&self) -> Ports {
-        self.customize_ports(self.0.access.observing_ports())
+        self.ports_in(None)
+    }
+
+    /// Returns ports that refuse any other cluster than the expected one.
+    pub(crate) fn ports_in(&self, expected: Option<ExpectedCluster>) -> Ports {
+        self.customize_ports(self.0.access.observing_ports(expected))
+    }
+
+    pub(crate) fn ports_of(&self, observation: &Observation) -> Ports {
+        self.ports_in(expected::by_observation(observation))
     }
 
     /// Returns the shared store, if there is one and it has not turned out to be
@@ -236,10 +246,11 @@ impl Cluster {
     /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
     pub(crate) async fn acting_ports(
         &self,
+        expected: Option<ExpectedCluster>,
         gateways: &[Gateway],
         journal: Arc<dyn Journal>,
     ) -> Result<Ports, Error> {
-        Ok(self.customize_ports(self.0.access.acting_ports(gateways, journal).await?))
+        Ok(self.customize_ports(self.0.access.acting_ports(expected, gateways, journal).await?))
     }
 
     /// Observes the cluster. With a request, also reads the facts that its checks need. `awaited` collects
@@ -268,7 +279,11 @@ impl Cluster {
             let gateways = gateways(&observation, request, &leaving);
             // If there is no gateway, the checks report why.
             if !gateways.is_empty() {
-                observation.means = self.acting_ports(&gateways, no_journal()).await?.control.means();
+                observation.means = self
+                    .acting_ports(expected::by_observation(&observation), &gateways, no_journal())
+                    .await?
+                    .control
+                    .means();
             }
             Ok(observation)
         })
@@ -289,7 +304,17 @@ impl Cluster {
         };
 
         let rules = self.seed_rules(&ports).await;
-        let observing = observe_through(&*ports.facts, &rules, Some(&*ports.lifecycle), &options);
+        let observing = async {
+            let mut observation = observe_by_sql(&*ports.facts, &rules, &options).await?;
+            let lifecycle = match request {
+                Some(request) => self.ports_in(expected::by_request(&observation, request)).lifecycle,
+                None => ports.lifecycle.clone(),
+            };
+
+            let clock_for_deadline = None;
+            observe_hosts(&mut observation, Some(&*lifecycle), &options, clock_for_deadline).await;
+            Ok(observation)
+        };
         self.await_observation(observing, awaited).await
     }
 

@@ -15,7 +15,7 @@ use kwdb_scale_core::rows::{ColumnRow, Query, Rows};
 use kwdb_scale_core::topology::NodeClass;
 use serde::Serialize;
 
-use crate::access::no_journal;
+use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::Error;
 
@@ -134,10 +134,14 @@ impl Cluster {
             let members = observation.of_class(NodeClass::Member);
             let gateways =
                 Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &inventory)));
-            self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()).control
+            let expected = expected::by_observation(observation);
+            self.acting_ports(expected, &gateways, no_journal())
+                .await
+                .unwrap_or_else(|_| self.ports())
+                .control
         });
 
-        let ports = &self.ports();
+        let ports = &self.ports_of(observation);
         let doubted = &if effort == Effort::Preview { self.0.doubted.get() } else { Vec::new() };
         let comparison =
             Compare { ports, control, effort, earlier, doubted, on_progress }.run(observation).await;

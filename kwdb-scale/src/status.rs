@@ -284,7 +284,7 @@ impl Cluster {
         observation: &Observation,
     ) -> (Option<Clue>, Option<HostFacts>) {
         let question = pin!(self.ask_host(observation, node.id));
-        let inspection = pin!(self.inspect_host(node));
+        let inspection = pin!(self.inspect_host(node, observation));
 
         // The inspection is polled first. In a simulation it ends at once, so that no tokio timer is needed.
         match select(inspection, question).await {
@@ -299,12 +299,14 @@ impl Cluster {
         }
     }
 
-    async fn inspect_host(&self, node: &NodeStatus) -> Option<HostFacts> {
+    async fn inspect_host(&self, node: &NodeStatus, observation: &Observation) -> Option<HostFacts> {
         // A simulation may have a mock that expects no inspection here.
         self.0.access.real()?;
 
         let host = node.host.as_ref()?;
-        unless_silent(INSPECTION_DEADLINE, sleep, self.ports().lifecycle.inspect(host)).await?.ok()
+        unless_silent(INSPECTION_DEADLINE, sleep, self.ports_of(observation).lifecycle.inspect(host))
+            .await?
+            .ok()
     }
 
     /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.

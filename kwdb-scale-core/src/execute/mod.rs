@@ -35,8 +35,8 @@ pub use io::driver::Advance;
 pub use io::inputs::{Caller, check_for_plan};
 pub use io::leftovers::{Remains, clean_certificates};
 pub use io::observe::{
-    ObserveError, ObserveOptions, confirm_sole_loss, observe, observe_details, observe_id, observe_nodes,
-    observe_through,
+    ObserveError, ObserveOptions, confirm_sole_loss, observe, observe_by_sql, observe_details, observe_hosts,
+    observe_id, observe_nodes, observe_through,
 };
 pub use io::operation::{EventStream, ExecuteError, Operation};
 pub use io::seeds::SeedRules;

@@ -1,5 +1,6 @@
 //! The ports of a cluster: over SQL, the admin RPC and its hosts, or over a simulation.
 
+pub(crate) mod expected;
 mod inspector;
 mod supplied;
 mod transport;
@@ -14,7 +15,7 @@ use async_trait::async_trait;
 use kwdb_scale_core::certificate::Certificate;
 use kwdb_scale_core::deploy::DeployScript;
 use kwdb_scale_core::execute::{JournalRecord, Ports};
-use kwdb_scale_core::kwbase::{Authority, Kwbase, KwbaseHost, TrySudo, quote};
+use kwdb_scale_core::kwbase::{Authority, ExpectedCluster, Kwbase, KwbaseHost, TrySudo, quote};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Means, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
@@ -51,6 +52,11 @@ pub(crate) struct Real {
     sql: SqlSource,
     credentials: Option<Secure>,
     supplied: Supplied,
+}
+
+struct Clients {
+    sql: SqlSource,
+    commands: Arc<Commands>,
 }
 
 /// A placeholder for ports that are used outside an operation. Appending to it fails.
@@ -112,9 +118,9 @@ impl Access {
         })))
     }
 
-    pub(crate) fn observing_ports(&self) -> Ports {
+    pub(crate) fn observing_ports(&self, expected: Option<ExpectedCluster>) -> Ports {
         match self {
-            Self::Real(real) => real.command_line_ports(no_journal()),
+            Self::Real(real) => real.command_line_ports(&real.clients(expected), no_journal()),
             #[cfg(feature = "sim")]
             Self::Simulated(simulated) => simulated.ports(no_journal()),
         }
@@ -124,11 +130,12 @@ impl Access {
     /// decide between the admin RPC and the command line.
     pub(crate) async fn acting_ports(
         &self,
+        expected: Option<ExpectedCluster>,
         gateways: &[Gateway],
         journal: Arc<dyn Journal>,
     ) -> Result<Ports, Error> {
         match self {
-            Self::Real(real) => real.acting_ports(gateways, journal).await,
+            Self::Real(real) => real.acting_ports(expected, gateways, journal).await,
             #[cfg(feature = "sim")]
             Self::Simulated(simulated) => Ok(simulated.ports(journal)),
         }
@@ -248,16 +255,24 @@ impl Real {
             .filter_map(|secure| secure?.client_certificate())
     }
 
+    fn clients(&self, expected: Option<ExpectedCluster>) -> Clients {
+        let Some(expected) = expected else {
+            return Clients { sql: self.sql.clone(), commands: self.commands.clone() };
+        };
+        let sql = self.sql.in_cluster(expected.id().clone());
+        Clients { sql, commands: Arc::new(self.commands.in_cluster(expected)) }
+    }
+
     /// Returns ports that act on nodes by running commands on their hosts, without the admin RPC. Facts and
     /// settings go through SQL.
-    fn command_line_ports(&self, journal: Arc<dyn Journal>) -> Ports {
+    fn command_line_ports(&self, clients: &Clients, journal: Arc<dyn Journal>) -> Ports {
         Ports {
-            facts: Arc::new(self.sql.clone()),
-            settings: Arc::new(self.sql.clone()),
-            control: self.commands.clone(),
+            facts: Arc::new(clients.sql.clone()),
+            settings: Arc::new(clients.sql.clone()),
+            control: clients.commands.clone(),
             queue: None,
-            lifecycle: self.commands.clone(),
-            certificates: Some(self.commands.clone()),
+            lifecycle: clients.commands.clone(),
+            certificates: Some(clients.commands.clone()),
             journal,
             lock: Arc::new(FileLock::in_dir(&self.resolved.journal)),
             clock: Arc::new(SystemClock::new()),
@@ -265,15 +280,25 @@ impl Real {
     }
 
     #[cfg(feature = "rpc")]
-    async fn acting_ports(&self, gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
+    async fn acting_ports(
+        &self,
+        expected: Option<ExpectedCluster>,
+        gateways: &[Gateway],
+        journal: Arc<dyn Journal>,
+    ) -> Result<Ports, Error> {
         use kwdb_scale_rpc::{AdminRpc, Prefer};
 
         let mut builder = AdminRpc::builder();
         if let Some(secure) = self.rpc_credentials() {
             builder = builder.security(secure);
         }
+        if let Some(expected) = &expected {
+            builder = builder.cluster_id(expected.id().clone());
+        }
+
+        let clients = self.clients(expected);
         // If `deploy.sh` manages any host, decommission through the hosts so that the script takes part.
-        let prefer = Prefer::new(builder.build(), self.commands.clone())
+        let prefer = Prefer::new(builder.build(), clients.commands.clone())
             .with_marks_on_hosts(!self.resolved.deploy.is_empty());
 
         // The texts below tell the user why an interface was chosen.
@@ -295,18 +320,23 @@ impl Real {
             control: chosen.control,
             queue: chosen.queue,
             lifecycle: chosen.lifecycle,
-            ..self.command_line_ports(journal)
+            ..self.command_line_ports(&clients, journal)
         })
     }
 
     #[cfg(not(feature = "rpc"))]
-    async fn acting_ports(&self, _gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
+    async fn acting_ports(
+        &self,
+        expected: Option<ExpectedCluster>,
+        _gateways: &[Gateway],
+        journal: Arc<dyn Journal>,
+    ) -> Result<Ports, Error> {
         if self.resolved.control == Control::Rpc {
             let what = "[cluster]: control = \"rpc\", and this program was built without the admin RPC; \
                         build kwdb-scale with its feature rpc, or write \"auto\"";
             return Err(Error::Spec(self.resolved.error(what)));
         }
-        Ok(self.command_line_ports(journal))
+        Ok(self.command_line_ports(&self.clients(expected), journal))
     }
 
     /// Returns the credentials for the admin RPC, which needs root's client certificate regardless of the SQL

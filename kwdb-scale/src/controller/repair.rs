@@ -184,7 +184,7 @@ pub(super) async fn fence(
         return Err(objection_error(host, objection, diagnose(&observation, node, None)));
     }
 
-    let facts = cluster.ports().facts;
+    let facts = cluster.ports_of(&observation).facts;
     let roll_call = confirm_sole_loss(&*facts, &observation, node);
     let deadline = cluster.0.access.observe_deadline();
     let is_loss_confirmed = tokio::time::timeout(deadline, roll_call).await == Ok(true);

@@ -6,6 +6,7 @@ use kwdb_scale_core::execute::{Remains, clean_certificates};
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 
+use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past};
@@ -45,11 +46,11 @@ impl Cluster {
     /// Tries to remove the certificate files of unfinished operations, and returns the result for each host
     /// that had some. The caller holds the lock.
     pub(super) async fn remove_leftovers(&self, history: &History) -> Vec<Leftover> {
-        let ports = self.ports();
         let mut found = Vec::new();
-        let Some(certificates) = &ports.certificates else { return found };
-
         for past in history.not_ended().into_iter().filter(|past| !past.ledger().certified.is_empty()) {
+            let ports = self.ports_in(Some(expected::by_plan(&past.ledger().plan, &past.ledger().gateways)));
+            let Some(certificates) = &ports.certificates else { continue };
+
             let by_host = clean_certificates(past.ledger(), &**certificates, ports.clock.now()).await;
             for (host, remains) in by_host {
                 let (what, why) = match remains {

@@ -16,6 +16,7 @@ use super::lock::HeldLock;
 use super::lost::check_gone;
 use super::spawn::Run;
 use super::start::Configuration;
+use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
@@ -303,7 +304,8 @@ impl Cluster {
         // Other operations may have changed the members since the plan was made.
         let observation = self.observe_briefly().await;
         let members = current_gateways(ledger, observation.as_ref());
-        let ports = self.acting_ports(&members, journal).await?;
+        let expected = Some(expected::by_plan(&ledger.plan, &members));
+        let ports = self.acting_ports(expected, &members, journal).await?;
 
         let ports_with_lock = Ports { lock, ..ports.clone() };
         let by = history::truncate_name(by);

@@ -18,6 +18,7 @@ use kwdb_scale_local::operator;
 use super::handle::Operation;
 use super::lock::HeldLock;
 use super::spawn::Run;
+use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};
@@ -120,7 +121,9 @@ impl Cluster {
         let id = history::new_journal_id(&plan, began, &by, &older);
         let journal = self.open_journal(&id).await?;
 
-        let ports = Ports { lock: lock.clone(), ..self.acting_ports(&plan.gateways, journal).await? };
+        let expected = Some(expected::by_plan(&plan, &plan.gateways));
+        let ports =
+            Ports { lock: lock.clone(), ..self.acting_ports(expected, &plan.gateways, journal).await? };
         let clock = ports.clock.clone();
         let means = ports.control.means();
         let fallback = self.0.access.fallback_warning(means.as_ref());
@@ -214,7 +217,8 @@ impl Cluster {
         }
 
         if let Some(past) = history.newest_unfinished().map_err(damage_error)? {
-            self.must_have_nothing_to_restore(past, &*self.ports().settings).await?;
+            let ports = self.ports_in(Some(expected::by_plan(&past.ledger().plan, &[])));
+            self.must_have_nothing_to_restore(past, &*ports.settings).await?;
         }
         self.must_have_no_local_operation(&history).await?;
         Ok(history)

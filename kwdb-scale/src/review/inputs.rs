@@ -16,7 +16,7 @@ use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeClass};
 
 use super::SharedRows;
-use crate::access::no_journal;
+use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::history::FinishedOperations;
 use crate::history::Past;
@@ -96,7 +96,8 @@ impl Cluster {
         let ports = if leaving.is_empty() || gateways.is_empty() || request.operation.is_repair() {
             self.ports()
         } else {
-            self.acting_ports(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
+            let expected = expected::by_observation(observation);
+            self.acting_ports(expected, &gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
         };
 
         let caller = CheckInputs {

@@ -18,7 +18,7 @@ use kwdb_scale_core::safety::Answer;
 use kwdb_scale_core::topology::{Address, NodeClass, NodeId, RangeId, StoreId};
 
 use super::{Untested, objection};
-use crate::access::no_journal;
+use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::Error;
 
@@ -93,7 +93,8 @@ impl Cluster {
         let members = observation.of_class(NodeClass::Member);
         let gateways: Vec<Gateway> =
             members.filter_map(|node| observation.gateway_of(node, &inventory)).collect();
-        let ports = match self.acting_ports(&gateways, no_journal()).await {
+        let expected = expected::by_observation(observation);
+        let ports = match self.acting_ports(expected, &gateways, no_journal()).await {
             Ok(ports) => ports,
             Err(Error::Port { error, .. }) if is_denial(&error) => {
                 return Err(ReadFailure::NoSource(error.chain()));

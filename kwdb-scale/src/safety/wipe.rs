@@ -94,7 +94,7 @@ impl Cluster {
             answer.objections.push(no_member_address_objection());
             return answer;
         };
-        let lifecycle = self.ports().lifecycle;
+        let lifecycle = self.ports_of(observation).lifecycle;
         let hosts = HostMap::new(observation, &inventory);
 
         let mut inspected = BTreeSet::new();

@@ -189,6 +189,23 @@ pub async fn observe_through(
     lifecycle: Option<&dyn NodeLifecycle>,
     options: &ObserveOptions,
 ) -> Result<Observation, ObserveError> {
+    let mut observation = observe_by_sql(facts, rules, options).await?;
+
+    let clock_for_deadline = None;
+    observe_hosts(&mut observation, lifecycle, options, clock_for_deadline).await;
+    Ok(observation)
+}
+
+/// Makes the part of an observation that precedes [`observe_hosts`].
+///
+/// # Errors
+/// As [`observe`].
+#[doc(hidden)]
+pub async fn observe_by_sql(
+    facts: &dyn FactSource,
+    rules: &SeedRules,
+    options: &ObserveOptions,
+) -> Result<Observation, ObserveError> {
     let facts = &options.awaited.noting_errors(facts);
     let request = options.request.as_ref();
     let avoided = request.map(AvoidedGateways::for_request).unwrap_or_default();
@@ -196,11 +213,7 @@ pub async fn observe_through(
     let mut greetings = greet_seeds(facts, rules, &avoided);
     let primary = choose_primary(&mut greetings, rules).await?;
     let survey = survey(facts, rules, &avoided, primary, other_views_wanted(request));
-    let mut observation = greetings.keep_open_during(survey).await;
-
-    let clock_for_deadline = None;
-    observe_hosts(&mut observation, lifecycle, options, clock_for_deadline).await;
-    Ok(observation)
+    Ok(greetings.keep_open_during(survey).await)
 }
 
 /// Reads everything that SQL shows through `primary`, the seed that was chosen as the gateway. As a
@@ -475,7 +488,8 @@ fn count_views(replies: &[Reply]) -> usize {
 /// to install.
 ///
 /// With a clock, reading the CA has a deadline.
-pub(super) async fn observe_hosts(
+#[doc(hidden)]
+pub async fn observe_hosts(
     observation: &mut Observation,
     lifecycle: Option<&dyn NodeLifecycle>,
     options: &ObserveOptions,

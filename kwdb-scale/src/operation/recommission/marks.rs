@@ -11,7 +11,7 @@ use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
-use crate::access::no_journal;
+use crate::access::{expected, no_journal};
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::cure::Cure;
@@ -77,7 +77,8 @@ impl Cluster {
                 tracing::warn!(cluster = self.label(), %error, "recommissioning without a record, so a resume may mark the nodes again");
             }
 
-            let acting = self.acting_ports(std::slice::from_ref(&gateway), no_journal()).await?;
+            let expected = expected::by_observation(&observation);
+            let acting = self.acting_ports(expected, std::slice::from_ref(&gateway), no_journal()).await?;
             let deadline = self.policy().act_deadline.unsigned_abs();
             let result = acting.control.recommission(&gateway, nodes, deadline).await;
             result.map_err(|e| Error::port("recommission failed", e))?;
