@@ -15,6 +15,8 @@ use crate::topology::{Address, ClusterId};
 pub(crate) struct Setup {
     /// The cluster that answers the host at a member's address. `None` if it could not ask.
     pub(crate) cluster: Option<ClusterId>,
+    /// The clusters that the logs in its stores name. Logs can lie elsewhere, or be gone.
+    pub(crate) logged_clusters: BTreeSet<ClusterId>,
     /// The machine's own host name.
     pub(crate) name: Option<String>,
     /// The IP addresses of the DNS name that the host is configured to advertise, as the machine resolves it.

@@ -35,6 +35,7 @@ enum Sign {
 impl Mismatch {
     /// The name of the check that reports it.
     pub const CHECK: &str = "host-identity";
+    pub(crate) const FOREIGN_LOG_CHECK: &str = "old-data-cluster";
 
     /// Returns a mismatch if the machine that gave `facts` is not the one at `address`. Returns `None` if it
     /// is, or if that cannot be told.
@@ -83,6 +84,14 @@ impl Mismatch {
         !matches!(self.sign, Sign::Lacks(_))
     }
 
+    /// Returns the node whose machine has answered instead.
+    pub fn other_node(&self) -> Option<NodeId> {
+        match self.sign {
+            Sign::OtherNode { node, .. } => Some(node),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_other_cluster(&self) -> bool {
         matches!(self.sign, Sign::OtherCluster(_))
     }
@@ -128,6 +137,16 @@ fn has_moved_store(facts: &HostFacts, node: NodeId) -> bool {
 }
 
 impl Observation {
+    /// Says so if a store's log names another cluster. That proves no mistake, because machines are reused.
+    pub(crate) fn describe_foreign_log(&self, facts: &HostFacts) -> Option<String> {
+        let ours = self.cluster_id.known()?;
+        let other = facts.setup.logged_clusters.iter().find(|logged| *logged != ours)?;
+        Some(format!(
+            "by its log, the store of host {} was last used by another cluster, {other}",
+            facts.host
+        ))
+    }
+
     /// Returns the observation without host facts that were read from the wrong machine. For example, if the
     /// login for host n4 has reached the machine of node 2, the facts of n4 become unknown.
     pub(crate) fn without_other_machines(&self, mismatches: &BTreeMap<HostName, Mismatch>) -> Cow<'_, Self> {

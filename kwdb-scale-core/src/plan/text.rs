@@ -6,6 +6,7 @@ use std::fmt;
 use super::{OldDirectory, Plan, Step};
 use crate::assess::{Finding, OperationKind};
 use crate::certificate::brief;
+use crate::observation::Mismatch;
 use crate::request::{Certificates, Finish, NodeRef, Pace};
 use crate::topology::{Address, HostName, NodeClass, NodeId, format_node_ids};
 
@@ -27,8 +28,8 @@ impl fmt::Display for Plan {
                 writeln!(f, "     {line}")?;
             }
         }
-        if let Some(token) = self.consent() {
-            writeln!(f, "old data is cleared only with the consent {token}")?;
+        if let Some(line) = self.describe_consent() {
+            writeln!(f, "{line}")?;
         }
 
         self.write_findings(f)
@@ -36,6 +37,14 @@ impl fmt::Display for Plan {
 }
 
 impl Plan {
+    /// Returns the line that asks for the [consent](Self::consent), if the plan needs one.
+    #[doc(hidden)]
+    pub fn describe_consent(&self) -> Option<String> {
+        let is_foreign = self.findings.iter().any(|finding| finding.check == Mismatch::FOREIGN_LOG_CHECK);
+        let data = if is_foreign { "old data, whose log names another cluster," } else { "old data" };
+        Some(format!("{data} is cleared only with the consent {}", self.consent()?))
+    }
+
     /// Writes the findings. The notes that always apply are only counted, unless the format is `{:#}`.
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (standing, findings): (Vec<&Finding>, Vec<&Finding>) =

@@ -408,6 +408,7 @@ fn announce_startup(start: &StartArgs, stores: &[Store], status: &str, cluster: 
         paths.collect::<String>(),
     );
 
+    log(stores, &format!("[config] clusterID: {cluster}"));
     log(stores, &format!("node startup completed:\n{summary}"));
     let is_in_foreground = env::var_os(READY_ADDRESS_VARIABLE).is_none();
     if is_in_foreground {

@@ -38,8 +38,8 @@ pub(crate) fn plan(
 
     let mut text = format!("plan {} ({})\n{what}\n", plan.id, plan.kind());
     append_plan_body(&mut text, plan, forecast, verbose, evidence, None);
-    if let Some(token) = plan.consent() {
-        text.push_str(&format!("old data is cleared only with the consent {token}\n"));
+    if let Some(line) = plan.describe_consent() {
+        text.push_str(&format!("{line}\n"));
     }
     text
 }

@@ -869,6 +869,17 @@ static CATALOGUE: &[Check] = &[
         run: stores::report_old_data,
     },
     Check {
+        name: Mismatch::FOREIGN_LOG_CHECK,
+        what: "the log in a store that the plan clears names no other cluster",
+        source: "KWDB's clog.go",
+        severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: stores::report_foreign_logs,
+    },
+    Check {
         name: "host-version",
         what: "a new host has the release of a live member",
         source: "mixed releases are refused",

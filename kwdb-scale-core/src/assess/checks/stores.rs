@@ -524,6 +524,18 @@ fn is_clearable_path(path: &str) -> bool {
     is_normalized && parts.len() >= 2 && !is_home && !is_in_system_tree && !SHARED_PARENTS.contains(&path)
 }
 
+pub(super) fn report_foreign_logs(cx: &Context<'_>) -> Vec<Problem> {
+    let cleared = joining(cx)
+        .into_iter()
+        .filter(|(host, _)| OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some());
+    let messages = cleared.filter_map(|(_, facts)| cx.obs.describe_foreign_log(facts));
+    messages
+        .map(|message| {
+            Problem::new(message).cure("give your consent only if that cluster no longer needs it")
+        })
+        .collect()
+}
+
 pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {

@@ -85,6 +85,11 @@ impl Answer {
     #[must_use]
     pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
         let mut answer = self.with_users(observation, host);
+        if let Some(foreign) = observation.describe_foreign_log(host) {
+            answer
+                .evidence
+                .insert(0, format!("{foreign}; this answer does not say whether that one needs it"));
+        }
         for (path, why_unknown) in host.exports() {
             let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
             answer.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);

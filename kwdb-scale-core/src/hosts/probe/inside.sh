@@ -128,6 +128,12 @@ if [ -n "$cakey" ]; then
   else emit 'Kcakey denied'; fi
 fi
 addresses "$own_name"
+# KWDB names its cluster at each start, and at the head of each new log file.
+for dir do
+  [ -f "$dir/logs/kwbase.log" ] || continue
+  id=$(head -c 1000000 "$dir/logs/kwbase.log" 2>/dev/null | sed -n 's/.*\[config\] clusterID: \([0-9a-f-]\{36\}\)$/\1/p' | tail -n 1)
+  [ -z "$id" ] || emit "Klogged-cluster $id"
+done
 # Exports are in `extern` of a store, or in one of the directories that follow the stores in the arguments.
 number=0
 for dir do

@@ -198,6 +198,7 @@ fn read_items(
         machine,
         setup: Setup {
             cluster: outer.one("cluster").filter(|id| !id.is_empty()).map(|id| ClusterId::new(text(id))),
+            logged_clusters: inner.all("logged-cluster").iter().map(|id| ClusterId::new(text(id))).collect(),
             own_ips: resolved_ips(&inner),
             is_simulated: is_simulator(&inner),
             reserved_bytes: reserved_bytes_by_mount(&inner),
