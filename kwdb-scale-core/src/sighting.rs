@@ -5,7 +5,7 @@ use serde::Serialize;
 use crate::diagnosis::Clue;
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, StoreFacts, Unit, same_path};
-use crate::topology::{Address, is_wildcard_host, with_port};
+use crate::topology::{Address, ClusterId, is_wildcard_host, with_port};
 use crate::util::quote::quote;
 
 /// The storage engine writes this file. A start that fails earlier leaves only `logs`.
@@ -34,6 +34,8 @@ pub enum Sighting {
     OtherMachine,
     /// It is unknown whether its node runs, for this reason.
     Unknown(String),
+    /// The machine that answered is at another site, where this cluster has the same addresses.
+    OtherCluster(ClusterId),
 }
 
 /// The inspection of the host that is configured with `address`.
@@ -60,6 +62,14 @@ impl<'a> Inspected<'a> {
             }
             Fact::Unknown(why) => Sighting::Unknown(why),
         }
+    }
+
+    /// Our members are unknown, so the configured hosts were asked. Some of those may have moved to another
+    /// cluster, which says nothing against a store whose log names ours.
+    pub fn other_site(self, ours: &ClusterId) -> Option<Sighting> {
+        let setup = &self.facts.setup;
+        let other = setup.cluster.as_ref().filter(|answer| *answer != ours)?;
+        (!setup.logged_clusters.contains(ours)).then(|| Sighting::OtherCluster(other.clone()))
     }
 
     /// Returns `None` if no unit or container starts the node.

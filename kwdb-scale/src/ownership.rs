@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kwdb_scale_core::execute::{Record, SeedRules};
+use kwdb_scale_core::kwbase::ExpectedCluster;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Journals, PortError};
 use kwdb_scale_core::request::Inventory;
@@ -146,6 +147,16 @@ impl Evidence {
         (self.owner(newest) == Owner::Unknown).then_some(newest)
     }
 
+    /// Like [`own_id`](Self::own_id), but believes the journals too.
+    pub(crate) fn likely_id(&self) -> Option<&ClusterId> {
+        self.own_id()
+            .or_else(|| self.clusters().into_iter().find(|cluster| self.owner(cluster) == Owner::This))
+    }
+
+    pub(crate) fn expected_in_outage(&self) -> Option<ExpectedCluster> {
+        Some(ExpectedCluster::among(self.likely_id()?.clone(), self.hosts.iter().cloned()))
+    }
+
     pub(crate) fn cluster_of(&self, journal: &str) -> Option<&ClusterId> {
         Some(&self.journals.get(journal)?.cluster)
     }
@@ -196,8 +207,7 @@ impl Evidence {
 
     /// Returns the remaining members of our last operation, which are asked if no configured address answers.
     pub(crate) fn choose_fallback_seeds(&mut self) -> Vec<Address> {
-        let own = self.clusters().into_iter().find(|cluster| self.owner(cluster) == Owner::This);
-        let Some(own) = own.cloned() else { return Vec::new() };
+        let Some(own) = self.likely_id().cloned() else { return Vec::new() };
         if self.configured_id.is_none() && self.all_members_of(&own).is_disjoint(&self.seeds) {
             return Vec::new();
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, StoreSpec, TrySudo};
+use kwdb_scale_core::kwbase::{ExpectedCluster, Kwbase, KwbaseHost, StoreSpec, TrySudo};
 use kwdb_scale_core::ports::{HostFacts, HostTransport, NodeLifecycle as _, PortError, PortErrorKind};
 use kwdb_scale_core::topology::HostName;
 
@@ -45,9 +45,12 @@ impl Inspector<'_> {
         self.host.stores = paths.iter().map(StoreSpec::new).collect();
     }
 
-    pub(crate) async fn inspect(&self) -> Result<HostFacts, PortError> {
-        let kwbase = Kwbase::new(self.transport.clone(), [self.host.clone()])
+    pub(crate) async fn inspect(&self, expected: Option<&ExpectedCluster>) -> Result<HostFacts, PortError> {
+        let mut kwbase = Kwbase::new(self.transport.clone(), [self.host.clone()])
             .map_err(|error| PortError::new(PortErrorKind::Config, error.to_string()))?;
+        if let Some(expected) = expected {
+            kwbase = kwbase.in_cluster(expected.clone());
+        }
         kwbase.trying_sudo(TrySudo::Never).inspect(&self.host.name).await
     }
 }

@@ -7,6 +7,7 @@ mod text;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, join_all};
+use kwdb_scale_core::kwbase::ExpectedCluster;
 use kwdb_scale_core::ports::distance::unless_silent_on;
 use kwdb_scale_core::ports::{HostFacts, PortError};
 use kwdb_scale_core::sighting::{Inspected, Sighting};
@@ -155,12 +156,16 @@ impl Cluster {
     }
 
     async fn visit(&self, name: HostName, address: Address) -> OutageHost {
-        let inspection = self.inspect_what_will_run(&name, &address);
+        let expected = self.0.ownership.evidence().expected_in_outage();
+        let inspection = self.inspect_what_will_run(&name, &address, expected.as_ref());
         let (sighting, start_command) =
             match unless_silent_on(&*self.ports().clock, HOST_DEADLINE, inspection).await {
                 Some(Ok(facts)) => {
                     let inspected = Inspected { facts: &facts, address: &address };
-                    (inspected.sighting(), inspected.start_command())
+                    match expected.as_ref().and_then(|expected| inspected.other_site(expected.id())) {
+                        Some(sighting) => (sighting, None),
+                        None => (inspected.sighting(), inspected.start_command()),
+                    }
                 }
                 Some(Err(error)) if !error.kind().is_transient() => (Sighting::Unknown(error.chain()), None),
                 _ => (Sighting::Unknown("the machine is off, or does not answer".to_owned()), None),
@@ -173,23 +178,26 @@ impl Cluster {
         &self,
         name: &HostName,
         address: &Address,
+        expected: Option<&ExpectedCluster>,
     ) -> Result<HostFacts, PortError> {
-        let as_configured = self.ports().lifecycle.inspect(name).await;
+        let as_configured = self.ports_in(expected.cloned()).lifecycle.inspect(name).await;
         let Some(mut inspector) = self.0.access.real().and_then(|real| real.inspector(name)) else {
             return as_configured;
         };
 
         let facts = match as_configured {
             Err(error) if !error.kind().is_transient() && inspector.drop_sudo().await => {
-                inspector.inspect().await?
+                inspector.inspect(expected).await?
             }
             result => result?,
         };
-        let Some(stores) = (Inspected { facts: &facts, address }).other_stores_of_unit() else {
+        let inspected = Inspected { facts: &facts, address };
+        if expected.is_some_and(|expected| inspected.other_site(expected.id()).is_some()) {
             return Ok(facts);
-        };
+        }
+        let Some(stores) = inspected.other_stores_of_unit() else { return Ok(facts) };
 
         inspector.use_stores(stores);
-        Ok(inspector.inspect().await.unwrap_or(facts))
+        Ok(inspector.inspect(None).await.unwrap_or(facts))
     }
 }

@@ -67,6 +67,7 @@ fn line(host: &OutageHost, names: &str) -> String {
         }
         Sighting::OtherStore(_) => "; check its stores and its address in the configuration, and whether it is a clone".to_owned(),
         Sighting::OtherMachine => "; check its transport and ssh in the configuration, and then its disks".to_owned(),
+        Sighting::OtherCluster(_) => "; do nothing there; check its route in ssh_config, and config in [ssh]".to_owned(),
         Sighting::Unknown(why) => format!(": {why}; check there whether its node runs, and that its store is intact"),
         _ => String::new(),
     };
@@ -82,6 +83,9 @@ fn describe(sighting: &Sighting) -> String {
         Sighting::NoStore => "without a store",
         Sighting::OtherStore(address) => return format!("with the store of the node at {address}"),
         Sighting::OtherMachine => "answered by another machine, without its address and its store",
+        Sighting::OtherCluster(other) => {
+            return format!("answered from the site of another cluster, {other}");
+        }
         _ => "unknown",
     }
     .to_owned()
