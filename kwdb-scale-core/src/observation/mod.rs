@@ -36,6 +36,7 @@ use crate::topology::{
     Address, ClusterId, Gateway, HostName, Locality, NodeClass, NodeId, RangeId, StartMode, StoreId,
     explicit_host,
 };
+use crate::util::port_error::other_cluster_error;
 use crate::version::{Capabilities, Version};
 use crate::words::parse_size;
 
@@ -404,8 +405,13 @@ impl Observation {
     /// Returns `true` if a gateway was asked nothing more, because it belongs to another cluster than the
     /// configured one.
     pub(crate) fn has_skipped(&self, view: &View) -> bool {
-        let ids = view.cluster_id.known().zip(self.cluster_id.known());
-        view.liveness.known().is_none() && ids.is_some_and(|(theirs, ours)| theirs != ours)
+        view.liveness.known().is_none() && self.describe_if_foreign(view).is_some()
+    }
+
+    /// Without a configured id, the view of another cluster has liveness records too, which confirm nothing.
+    pub(crate) fn describe_if_foreign(&self, view: &View) -> Option<String> {
+        let (theirs, ours) = view.cluster_id.known().zip(self.cluster_id.known())?;
+        (theirs != ours).then(|| other_cluster_error(&view.gateway, theirs, ours).to_string())
     }
 
     /// Returns the other nodes that are up and share a machine with one of `nodes`, as `10.0.0.5:26258` does

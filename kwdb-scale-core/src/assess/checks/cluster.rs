@@ -8,7 +8,6 @@ use crate::fact::Fact;
 use crate::observation::{Observation, View};
 use crate::policy::CONNECTION_LIMIT;
 use crate::topology::{NodeClass, NodeId};
-use crate::util::port_error::other_cluster_error;
 
 pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
@@ -192,12 +191,7 @@ pub(super) fn check_route(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 fn why_unrouted(obs: &Observation, view: &View) -> Option<String> {
-    match view.cluster_id.known().zip(obs.cluster_id.known()) {
-        Some((theirs, ours)) if theirs != ours => {
-            Some(other_cluster_error(&view.gateway, theirs, ours).to_string())
-        }
-        _ => view.node.why_unknown().map(str::to_owned),
-    }
+    obs.describe_if_foreign(view).or_else(|| view.node.why_unknown().map(str::to_owned))
 }
 
 pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {

@@ -8,7 +8,7 @@ use crate::details::Details;
 use crate::diagnosis::{Adviser, Diagnosis, diagnose};
 use crate::fact::Fact;
 use crate::health::range_health;
-use crate::observation::{Node, Observation};
+use crate::observation::{Node, Observation, View};
 use crate::policy::SYNC_PERIOD;
 use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId};
@@ -92,9 +92,13 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     }
 
     let members = obs.of_class(NodeClass::Member).count();
-    let views = obs.other_views.iter().filter(|v| v.liveness.known().is_some()).count();
+    let views = own_views(obs).filter(|v| v.liveness.known().is_some()).count();
     if members > 1 && views == 0 {
-        answer.object_to_unknown("what a second member sees", "only one gateway answered");
+        let foreign = obs.other_views.iter().find_map(|view| obs.describe_if_foreign(view));
+        answer.object_to_unknown(
+            "what a second member sees",
+            foreign.as_deref().unwrap_or("only one gateway answered"),
+        );
     }
 
     // If any range has lost its quorum, recovery may need any of the old disks.
@@ -192,8 +196,12 @@ fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     }
 }
 
+fn own_views(obs: &Observation) -> impl Iterator<Item = &View> {
+    obs.other_views.iter().filter(|view| obs.describe_if_foreign(view).is_none())
+}
+
 fn require_gateways_agree(answer: &mut Answer, obs: &Observation, id: NodeId) {
-    for view in &obs.other_views {
+    for view in own_views(obs) {
         let Fact::Known(rows) = &view.liveness else { continue };
         let Fact::Known(now) = &view.server_time else { continue };
 

@@ -43,7 +43,7 @@ fn judge(Answer { wanted, ip, store }: Answer) -> Verdict {
 
     match Mismatch::find(&Cluster::new(5).observe(), &facts, &wanted.into()) {
         None => Verdict::Believed,
-        Some(mismatch) => mismatch.other.map_or(Verdict::Unrelated, Verdict::Of),
+        Some(mismatch) => mismatch.other_node().map_or(Verdict::Unrelated, Verdict::Of),
     }
 }
 
