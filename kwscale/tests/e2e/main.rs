@@ -43,6 +43,7 @@ mod netns_deploy;
 mod one_by_one;
 mod operations;
 mod operations_page;
+mod other_cluster;
 mod pasted;
 mod pause;
 #[path = "../../../kwdb-scale-sql/tests/postgres/mod.rs"]
@@ -96,6 +97,7 @@ const REAL_FILES: &str = "a real node leaves logs and sockets of its own behind"
 const SIMULATED_GUIDE: &str = "the guide's lab has simulated nodes";
 const OWN_PROGRAM: &str = "its image holds the simulator's program alone";
 const OF_THE_SIMULATOR: &str = "it tests the simulator itself";
+const TWO_SITES: &str = "it chooses the ids of its two clusters";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
 /// Cases that need what simulated nodes lack, such as rows, or that confirm a simulated test.
@@ -176,6 +178,16 @@ const QUICK: &[Entry] = &[
 
 /// The cases of the full tier that boot hosts, the longest first.
 const SYSTEMD: &[Entry] = &[
+    sim_only(
+        "systemd_sites_with_one_ca",
+        |case| fleet::sites::other_site_stays_unchanged(case, true),
+        TWO_SITES,
+    ),
+    sim_only(
+        "systemd_sites_insecure",
+        |case| fleet::sites::other_site_stays_unchanged(case, false),
+        TWO_SITES,
+    ),
     sim_only(
         "systemd_distant_operator_installs_a_node",
         fleet::distance::node_is_installed_and_diagnosed,
@@ -281,6 +293,7 @@ const SLOW: &[Entry] = &[
     ),
     both("service_account_costs_no_refused_sudo", service_account::costs_no_refused_sudo),
     both("only_seed_leaves_by_another_name", neighbours::only_seed_leaves_by_another_name),
+    both("other_cluster_gets_no_action", other_cluster::every_action_is_refused),
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
     both(

@@ -9,6 +9,7 @@ pub(crate) mod first_day;
 pub(crate) mod network;
 pub(crate) mod outage;
 pub(crate) mod restart;
+pub(crate) mod sites;
 pub(crate) mod units;
 
 use std::fs;
@@ -45,10 +46,23 @@ enum Layout {
     Container,
 }
 
+/// What differs between sites that are built from one template.
+#[derive(Clone)]
+struct Identity {
+    cluster_id: &'static str,
+    is_secure: bool,
+    /// The certificates of another site.
+    shared_certs: Option<PathBuf>,
+}
+
+const FIRST_SITE: Identity =
+    Identity { cluster_id: "00000000-0000-4000-8000-000000000001", is_secure: true, shared_certs: None };
+
 /// The hosts. They are ended when this is dropped.
 struct Fleet<'a> {
     case: &'a Case,
     layout: Layout,
+    identity: Identity,
     dir: tempfile::TempDir,
     /// The process that simulates the cluster. It ends when its standard input is closed.
     simulator: Option<Child>,
@@ -58,6 +72,10 @@ impl<'a> Fleet<'a> {
     /// Boots the hosts, starts the cluster, and runs `kwscale init`. Returns `None` outside of CI if the
     /// image is missing.
     fn up(case: &'a Case, layout: Layout) -> Option<Self> {
+        Self::up_as(case, layout, FIRST_SITE)
+    }
+
+    fn up_as(case: &'a Case, layout: Layout, identity: Identity) -> Option<Self> {
         if !image().join(".packages").exists() || !rustix::process::geteuid().is_root() {
             let why = format!(
                 "it needs root, and: FLEET_IMAGE={} {} image",
@@ -72,6 +90,7 @@ impl<'a> Fleet<'a> {
         let mut fleet = Self {
             case,
             layout,
+            identity,
             dir: tempfile::Builder::new().prefix("kwfleet-").tempdir().unwrap(),
             simulator: None,
         };
@@ -121,11 +140,16 @@ impl<'a> Fleet<'a> {
         for host in MEMBERS {
             self.root(host, &start);
             if host == "db1" {
-                let init = "/run/kwdb-lab/program init --certs-dir=/run/kwdb-lab/certs --host=127.0.0.1";
+                let init = &self.client_command("init");
                 self.case.until("the cluster is initialised", 60, || self.succeeds(&["run", host, init]));
             }
             self.case.until("it is a member", 60, || self.succeeds(&["run", host, "kw-status"]));
         }
+    }
+
+    fn client_command(&self, command: &str) -> String {
+        let security = if self.identity.is_secure { "--certs-dir=/run/kwdb-lab/certs" } else { "--insecure" };
+        format!("/run/kwdb-lab/program {command} {security} --host=127.0.0.1")
     }
 
     fn set_up_operator(&self) {
@@ -134,7 +158,8 @@ impl<'a> Fleet<'a> {
             "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale; cd /run/kwdb-lab/certs; \
              install -d -o ops ~ops/certs; install -o ops -m 600 ca.crt client.root.* ~ops/certs",
         );
-        self.ops("kwscale init --seed 10.77.5.11:26257 --certs certs").exit(0).says(&["db1, db2, db3"]);
+        let certs = if self.identity.is_secure { "--certs certs" } else { "" };
+        self.ops(&format!("kwscale init --seed 10.77.5.11:26257 {certs}")).exit(0).says(&["db1, db2, db3"]);
     }
 
     fn shared(&self, name: &str) -> PathBuf {
@@ -156,6 +181,16 @@ impl<'a> Fleet<'a> {
             install(&script(name), name);
         }
 
+        if let Some(certs) = &self.identity.shared_certs {
+            self.case.paste(&format!("cp -a {} {}", certs.display(), self.shared("").display())).exit(0);
+        }
+        if !self.identity.is_secure {
+            let secure = fs::read_to_string(self.shared("member.sh")).unwrap();
+            let insecure =
+                secure.replace(" --certs-dir=$certs", " --insecure").replace(" tls ", " insecure ");
+            fs::write(self.shared("member.sh"), insecure).unwrap();
+        }
+
         self.share_library(1 << 20);
 
         let simulated = r#"#!/bin/sh
@@ -173,8 +208,8 @@ KWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwd
     /// Starts the simulator alone, without the hosts that a `Lab` would make.
     fn simulate(&mut self) {
         let config = json!({
-            "port": 0, "token": "fleet", "speed": 20.0, "seed": 1, "cluster_id": "00000000-0000-4000-8000-000000000001", "ends_with_owner": true,
-            "ca": fs::read_to_string(self.shared("certs/ca.crt")).unwrap(),
+            "port": 0, "token": "fleet", "speed": 20.0, "seed": 1, "cluster_id": self.identity.cluster_id, "ends_with_owner": true,
+            "ca": self.identity.is_secure.then(|| fs::read_to_string(self.shared("certs/ca.crt")).unwrap()),
             "hub": {"dir": self.shared(""), "seen_as": "/run/kwdb-lab"},
         });
         fs::write(self.dir.path().join("twin.json"), config.to_string()).unwrap();
