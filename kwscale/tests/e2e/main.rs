@@ -677,10 +677,10 @@ fn main() -> ExitCode {
         run(faults::operator::main(file, task));
         return ExitCode::SUCCESS;
     }
-    if let [_, flag, gateway] = &env::args().collect::<Vec<_>>()[..]
+    if let [_, flag, gateway, absent] = &env::args().collect::<Vec<_>>()[..]
         && flag == "--count-voters"
     {
-        run(faults::judge::print_voters(&gateway.as_str().into()));
+        run(faults::judge::print_voters(&gateway.as_str().into(), absent));
         return ExitCode::SUCCESS;
     }
     if let [_, flag, file] = &env::args().collect::<Vec<_>>()[..]

@@ -79,8 +79,13 @@ impl Cut {
         let length_for =
             |voters: &Voters| if voters.has_sample() || has_lost_node { length } else { LONGEST };
         while began.elapsed() < length_for(&voters) {
-            if let Some(gateway) = running_hosts(&lab.inside("")).iter().find(|host| !self.involves(host)) {
-                voters.sample(lab, gateway, began.elapsed());
+            let mut connected = running_hosts(&lab.inside(""));
+            connected.retain(|host| !self.involves(host));
+            let mut absent = Lab::open(&lab.inside("")).unwrap().info().hosts.clone();
+            absent.retain(|host| connected.iter().all(|other| other.name != host.name));
+
+            if let Some(gateway) = connected.first() {
+                voters.sample(lab, gateway, &absent, began.elapsed());
             }
             std::thread::sleep(POLL);
         }

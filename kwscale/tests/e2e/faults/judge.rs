@@ -72,7 +72,7 @@ fn fetch(lab: &TestLab<'_>, query: &Query) -> Result<Rows, PortError> {
     })
 }
 
-/// The number of voters of each range, and of those whose liveness is unexpired.
+/// The number of voters of each range, and of those that are live.
 type VoterCounts = BTreeMap<RangeId, (usize, usize)>;
 
 /// Samples of the live voters of every range during a cut.
@@ -91,10 +91,11 @@ pub(super) struct Voters {
 
 impl Voters {
     /// Takes a sample at a time since the cut. Skips it if the cluster does not answer in time.
-    pub(super) fn sample(&mut self, lab: &TestLab<'_>, gateway: &LabHost, at: Duration) {
+    pub(super) fn sample(&mut self, lab: &TestLab<'_>, gateway: &LabHost, absent: &[LabHost], at: Duration) {
         // The gateway's own host asks it, because this process is cut off whenever the operator is.
         let program = share_this_program_with_hosts(lab);
-        let command = [program, "--count-voters", gateway.sql_address.as_str()];
+        let absent = Vec::from_iter(absent.iter().map(|host| host.address.as_str())).join(",");
+        let command = [program, "--count-voters", gateway.sql_address.as_str(), &absent];
         let printed = netns::on(lab, gateway.name.as_str(), &command).concat();
         let Some(counts): Option<VoterCounts> = serde_json::from_str(&printed).unwrap() else { return };
 
@@ -153,19 +154,25 @@ fn share_this_program_with_hosts(lab: &TestLab<'_>) -> &'static str {
 }
 
 /// Prints a sample as JSON, or `null` if the gateway does not answer in time.
-pub(crate) async fn print_voters(gateway: &Address) {
-    let counts = tokio::time::timeout(SAMPLE_DEADLINE, count_voters(gateway)).await;
+pub(crate) async fn print_voters(gateway: &Address, absent: &str) {
+    let counts = tokio::time::timeout(SAMPLE_DEADLINE, count_voters(gateway, absent)).await;
     let counts = counts.ok().and_then(Result::ok);
     println!("{}", serde_json::to_string(&counts).unwrap());
 }
 
-async fn count_voters(gateway: &Address) -> Result<VoterCounts, PortError> {
+/// If the cut hits the holder of the liveness range, the records of all nodes can expire for some seconds, even
+/// without an operation. Those nodes still vote. So only one in `absent`, or one that gossip has forgotten, is down.
+async fn count_voters(gateway: &Address, absent: &str) -> Result<VoterCounts, PortError> {
     let facts = SqlSource::builder([gateway.clone()]).build()?;
     let Rows::Stores(stores) = facts.fetch(gateway, &Query::Stores).await?.rows else { unreachable!() };
     let Rows::Ranges(ranges) = facts.fetch(gateway, &Query::Ranges).await?.rows else { unreachable!() };
+    let Rows::Nodes(mut connected) = facts.fetch(gateway, &Query::Nodes).await?.rows else { unreachable!() };
     let answer = facts.fetch(gateway, &Query::Liveness).await?;
     let Rows::Liveness(mut expired) = answer.rows else { unreachable!() };
 
+    let is_connected = |address: &Address| absent.split(',').all(|other| other != address.as_str());
+    connected.retain(|node| node.address.as_ref().is_some_and(is_connected));
+    expired.retain(|row| connected.iter().all(|node| node.node_id != row.node_id));
     expired.retain(|row| row.expiration <= Some(answer.server_time));
     let down_stores = stores.iter().filter(|store| expired.iter().any(|row| row.node_id == store.node_id));
     let down_stores = Vec::from_iter(down_stores.map(|store| store.store_id));
