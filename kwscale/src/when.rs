@@ -30,9 +30,8 @@ pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
     let fits_every_table = |at: &Timestamp| i64::try_from(at.as_nanosecond()).is_ok();
 
     let text = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
-    let local = || local_zone().to_timestamp(text.parse().ok()?).ok();
-    text.parse().ok().or_else(local).filter(fits_every_table).ok_or_else(|| {
-        "expected a date between 1678 and 2261, such as 2027-01-02, '2027-01-02 03:00' or 2027-01-02T03:00Z; \
+    text.parse().ok().or_else(|| parse_civil(&local_zone(), &text)).filter(fits_every_table).ok_or_else(|| {
+        "expected a date between 1678 and 2261, such as 2027-01-02, '2027-01-02 03:00', 2027-01-02T03:00Z or '2027-01-02T03:00[Asia/Shanghai]'; \
          leave the option out for no limit"
             .to_owned()
     })
@@ -51,8 +50,8 @@ fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timesta
         return now.checked_add(duration).ok();
     }
 
-    if let Ok(local) = text.parse::<DateTime>() {
-        return zone.to_timestamp(local).ok();
+    if let Some(at) = parse_civil(zone, text) {
+        return Some(at);
     }
 
     let time = Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text)).ok()?;
@@ -64,6 +63,15 @@ fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timesta
     }
 }
 
+/// jiff ignores the zone in `2027-01-02T03:00[UTC]` when it reads a civil time.
+fn parse_civil(local: &TimeZone, text: &str) -> Option<Timestamp> {
+    let (civil, zone) = match text.split_once('[') {
+        Some((civil, name)) => (civil.trim_end(), named_zone(name.strip_suffix(']')?)?),
+        None => (text, local.clone()),
+    };
+    zone.to_timestamp(civil.parse::<DateTime>().ok()?).ok()
+}
+
 fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
     let at = at.to_zoned_datetime(zone.clone());
     let now = now.to_zoned_datetime(zone.clone());
@@ -73,19 +81,18 @@ fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
 
 /// Returns the time zone in `TZ`, or else this machine's. Falls back to UTC.
 fn local_zone() -> TimeZone {
-    let Ok(name) = std::env::var("TZ") else { return read_zone_file(Path::new("/etc/localtime")) };
+    let Ok(name) = std::env::var("TZ") else { return named_zone("/etc/localtime").unwrap_or(TimeZone::UTC) };
     let name = name.trim_start_matches(':');
-    match TimeZone::posix(name) {
-        Ok(zone) => zone,
-        Err(_) if name.is_empty() => TimeZone::UTC,
-        // If `name` is an absolute path, `join` returns it unchanged.
-        Err(_) => read_zone_file(&Path::new("/usr/share/zoneinfo").join(name)),
-    }
+    TimeZone::posix(name).ok().or_else(|| named_zone(name)).unwrap_or(TimeZone::UTC)
 }
 
-fn read_zone_file(path: &Path) -> TimeZone {
-    let zone = fs::read(path).ok().and_then(|data| TimeZone::tzif("", &data).ok());
-    zone.unwrap_or(TimeZone::UTC)
+fn named_zone(name: &str) -> Option<TimeZone> {
+    if name == "UTC" {
+        return Some(TimeZone::UTC);
+    }
+    // If `name` is an absolute path, `join` returns it unchanged.
+    let data = fs::read(Path::new("/usr/share/zoneinfo").join(name)).ok()?;
+    TimeZone::tzif("", &data).ok()
 }
 
 #[cfg(test)]
@@ -133,5 +140,16 @@ mod tests {
         let after_next_midnight = "2026-12-22T16:01:00Z";
         assert_eq!(shown_at(before_next_midnight), "02:14");
         assert_eq!(shown_at(after_next_midnight), "2026-12-22 02:14");
+    }
+
+    #[test]
+    fn named_zone_is_obeyed_or_refused() {
+        let shanghai = TimeZone::posix("CST-8").unwrap();
+        let parse = |text| parse_until_in(&shanghai, text, Timestamp::UNIX_EPOCH).map(|at| at.to_string());
+
+        assert_eq!(parse("2027-01-02T03:00").unwrap(), "2027-01-01T19:00:00Z");
+        assert_eq!(parse("2027-01-02T03:00[UTC]").unwrap(), "2027-01-02T03:00:00Z");
+        assert_eq!(parse("2027-01-02T03:00[Asia/Nowhere]"), None);
+        assert!(moment("2027-01-02T03:00[Asia/Nowhere]").is_err());
     }
 }

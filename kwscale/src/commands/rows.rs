@@ -26,7 +26,21 @@ pub(crate) fn window(from: Option<Timestamp>, to: Option<Timestamp>) -> Result<W
 }
 
 pub(super) async fn compare(ui: &Ui, cluster: &Cluster, window: Window) -> Result<RowStatus, Failure> {
+    if window != (Bound::Unbounded, Bound::Unbounded) {
+        ui.say(format_args!(
+            "window: from {} until {}; a time without a zone is read in this machine's, which may not be the cluster's",
+            describe_bound(window.0, "the first row"),
+            describe_bound(window.1, "the last row")
+        ));
+    }
     Ok(cluster.compare_rows_with_window(window, report_progress(ui)).await?)
+}
+
+fn describe_bound(bound: Bound<Timestamp>, if_open: &str) -> String {
+    match bound {
+        Bound::Included(at) | Bound::Excluded(at) => at.strftime("%Y-%m-%d %H:%M:%S%.f UTC").to_string(),
+        Bound::Unbounded => if_open.to_owned(),
+    }
 }
 
 pub(super) fn report_progress(ui: &Ui) -> impl FnMut(usize, usize) + Send {
