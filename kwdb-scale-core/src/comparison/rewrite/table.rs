@@ -145,7 +145,9 @@ fn select_as_literal(column: &ColumnRow) -> String {
     } else if column.sql_type.starts_with("INT") || column.sql_type == "BOOL" {
         format!("{name}::STRING")
     } else if column.sql_type.contains("BYTES") {
-        format!(r"'b''' || regexp_replace(encode({name}, 'hex'), '(..)', '\\x\1', 'g') || ''''")
+        let bytes = format!(r"'b''' || regexp_replace(encode({name}, 'hex'), '(..)', '\\x\1', 'g') || ''''");
+        // That path stores `b''` as NULL (insert_direct.go).
+        format!("CASE WHEN length({name}) = 0 THEN '''''' ELSE {bytes} END")
     } else {
         return format!("quote_nullable({name})");
     };
