@@ -56,6 +56,49 @@ impl Cluster {
         database: &str,
         table: &str,
     ) -> Result<(), QueryError> {
+        self.insert_missing_rows(gateway, database, table).map(drop)
+    }
+
+    /// Like [`rewrite_table`](Self::rewrite_table), and returns the number of rows that were written.
+    #[doc(hidden)]
+    pub fn insert_missing_rows(
+        &mut self,
+        gateway: &Address,
+        database: &str,
+        table: &str,
+    ) -> Result<u64, QueryError> {
+        let mut written = 0;
+        for index in self.scan_table(gateway, database, table)? {
+            if let Some(range) = self.ranges.get_mut(index).filter(|range| !range.lacking_rows.is_empty()) {
+                range.lacking_rows.clear();
+                written += ALL_ROWS;
+            }
+        }
+        Ok(written)
+    }
+
+    /// Answers the count of a table's rows by period, as text. All simulated rows have the same time.
+    #[doc(hidden)]
+    pub fn count_by_period(
+        &mut self,
+        gateway: &Address,
+        database: &str,
+        table: &str,
+    ) -> Result<Vec<Vec<Option<String>>>, QueryError> {
+        let count = self.scan_table(gateway, database, table)?.len() as u64 * ALL_ROWS;
+        if count == 0 {
+            return Ok(Vec::new());
+        }
+        Ok(vec![vec![Some("2026-01-01 00:00:00+00:00".to_owned()), Some(count.to_string())]])
+    }
+
+    /// Reads one replica of each range, and returns the indices of the ranges in which that had the rows.
+    fn scan_table(
+        &mut self,
+        gateway: &Address,
+        database: &str,
+        table: &str,
+    ) -> Result<Vec<usize>, QueryError> {
         let table = self.find_table(database, table).ok_or(QueryError::NoSuchTable)?;
         let reads_followers = self.setting(FOLLOWER_READS).is_some_and(|value| value.parse() != Ok(0.0));
         // The planner then follows a nil pointer (distsql_physical_planner.go).
@@ -64,22 +107,18 @@ impl Cluster {
             return Err(QueryError::NotAccepting);
         }
 
-        for index in 0..self.ranges.len() {
-            let Some(range) = self.ranges.get(index).filter(|range| range.table == Some(table)) else {
-                continue;
-            };
+        let mut with_rows = Vec::new();
+        for (index, range) in self.ranges.iter().enumerate().filter(|(_, range)| range.table == Some(table)) {
             let mut readable =
                 if reads_followers { range.voters.clone() } else { Vec::from_iter(range.leaseholder) };
             readable.retain(|store| self.store_up(*store));
             self.rng.shuffle(&mut readable);
 
-            if let Some(range) = self.ranges.get_mut(index)
-                && readable.first().is_some_and(|store| !range.lacking_rows.contains(store))
-            {
-                range.lacking_rows.clear();
+            if readable.first().is_some_and(|store| !range.lacking_rows.contains(store)) {
+                with_rows.push(index);
             }
         }
-        Ok(())
+        Ok(with_rows)
     }
 
     /// Damages the time-series files of a node. It keeps running, but each count of its rows crashes it,

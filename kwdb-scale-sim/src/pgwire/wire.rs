@@ -57,6 +57,7 @@ pub(crate) enum Reply {
     },
     /// Only a command tag.
     Done(&'static str),
+    Inserted(u64),
     Empty,
 }
 
@@ -165,6 +166,7 @@ impl Out {
         match reply {
             Reply::Empty => self.message(b'I', &[]),
             Reply::Done(tag) => self.complete(tag),
+            Reply::Inserted(rows) => self.complete(&format!("INSERT 0 {rows}")),
             Reply::Rows { columns, rows } => {
                 self.row_description(columns);
                 for row in rows {

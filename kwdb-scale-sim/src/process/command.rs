@@ -86,6 +86,7 @@ impl NodeServer {
         for sql in scripts.iter().flat_map(|text| split_statements(text)) {
             match self.query("root", sql).await {
                 Ok(Reply::Empty) => {}
+                Ok(Reply::Inserted(rows)) => stdout += &format!("INSERT {rows}\n"),
                 Ok(Reply::Done(tag)) => stdout += &format!("{tag}\n"),
                 Ok(Reply::Rows { columns, rows }) => {
                     stdout += &separated_line(columns.iter().map(String::as_str), separator);

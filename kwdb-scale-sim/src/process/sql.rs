@@ -253,10 +253,16 @@ impl NodeServer {
                 cluster.create_table(TableSpec { kind: RangeKind::TimeSeries, ..spec })?;
                 Ok(Reply::Done("CREATE TABLE"))
             }
-            Statement::Rewrite { database, table } => {
-                cluster.rewrite_table(self.address(), &database, &table).map_err(to_sql_error)?;
-                Ok(Reply::Done("INSERT 0 0"))
+            Statement::Rewrite { database, table } => cluster
+                .insert_missing_rows(self.address(), &database, &table)
+                .map(Reply::Inserted)
+                .map_err(to_sql_error),
+            Statement::CountByPeriod { database, table } => {
+                let rows =
+                    cluster.count_by_period(self.address(), &database, &table).map_err(to_sql_error)?;
+                Ok(Reply::Rows { columns: ["time_bucket", "count"].map(str::to_owned).into(), rows })
             }
+            Statement::SpecialRows => Ok(Reply::Done("SELECT 0")),
             Statement::Split { database, table, points } => {
                 let was_split = cluster.split(&database, &table, points);
                 if !was_split {

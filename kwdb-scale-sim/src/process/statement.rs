@@ -45,6 +45,12 @@ pub(super) enum Statement {
         database: String,
         table: String,
     },
+    CountByPeriod {
+        database: String,
+        table: String,
+    },
+    /// The query for missing rows with NaN, of which the model has none.
+    SpecialRows,
     /// `SPLIT AT`, with the number of split points.
     Split {
         database: String,
@@ -88,6 +94,15 @@ impl Statement {
             ["select", "now", "(", ")"] => Some(Self::Constant("now", Value::Now)),
             ["select", "current_user"] | ["select", "current_user", "(", ")"] => {
                 Some(Self::Constant("current_user", Value::User))
+            }
+            // No simulated table is ever altered.
+            ["select", "sha256", "(", "descriptor", ")", ..] => {
+                Some(Self::Constant("sha256", Value::Text("0")))
+            }
+            ["select", "concat_ws", rest @ ..] if rest.contains(&"exists") => Some(Self::SpecialRows),
+            ["select", "time_bucket", rest @ ..] => {
+                let (database, table, _) = parse_table_name(rest.split(|token| *token == "from").nth(1)?)?;
+                Some(Self::CountByPeriod { database, table })
             }
             ["select", ..] => is_health_query(&lower).then_some(Self::Health),
             ["show", "cluster", "setting", rest @ ..] => Some(Self::ShowClusterSetting(rest.concat())),
