@@ -1,6 +1,6 @@
 //! Compares the rows of time-series replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
 
 use futures_util::future::BoxFuture;
@@ -127,6 +127,17 @@ impl Cluster {
         earlier: Option<&Comparison>,
         on_progress: OnProgress<'_>,
     ) -> Comparison {
+        self.compare_tables(observation, None, effort, earlier, on_progress).await
+    }
+
+    pub(crate) async fn compare_tables(
+        &self,
+        observation: &Observation,
+        tables: Option<&BTreeSet<u64>>,
+        effort: Effort,
+        earlier: Option<&Comparison>,
+        on_progress: OnProgress<'_>,
+    ) -> Comparison {
         // `control` asks the leaders of ranges. It is a future, so that it is set up only if a replica seems
         // short.
         let control = Box::pin(async {
@@ -144,7 +155,7 @@ impl Cluster {
         let ports = &self.ports_of(observation);
         let doubted = &if effort == Effort::Preview { self.0.doubted.get() } else { Vec::new() };
         let comparison =
-            Compare { ports, control, effort, earlier, doubted, on_progress }.run(observation).await;
+            Compare { ports, control, effort, earlier, doubted, tables, on_progress }.run(observation).await;
         if !doubted.is_empty() {
             self.0.doubted.learn_from(&comparison);
         }

@@ -12,7 +12,8 @@
 
 mod crash;
 mod effort;
-mod rewrite;
+#[doc(hidden)]
+pub mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -79,6 +80,9 @@ pub struct Comparison {
     /// The nodes whose replicas were left out because they were down.
     #[serde(skip)]
     pub(crate) absent: BTreeSet<NodeId>,
+    /// Empty if a node was left out.
+    #[serde(skip)]
+    pub(crate) equal: BTreeSet<RangeId>,
 }
 
 /// A range whose rows could not be counted.
@@ -127,6 +131,11 @@ impl Comparison {
         self.ranges == Some(self.compared)
             && self.differing().next().is_none()
             && self.not_compared.is_empty()
+    }
+
+    #[doc(hidden)]
+    pub fn has_found_equal(&self, range: RangeId) -> bool {
+        self.equal.contains(&range)
     }
 
     pub(crate) fn differing(&self) -> impl Iterator<Item = &ShortReplica> {
@@ -283,7 +292,8 @@ pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> V
 }
 
 /// Returns the time-series ranges, except those of dropped databases.
-pub(crate) fn series_ranges(obs: &Observation) -> impl Iterator<Item = &RangeRow> {
+#[doc(hidden)]
+pub fn series_ranges(obs: &Observation) -> impl Iterator<Item = &RangeRow> {
     obs.ranges.known().into_iter().flatten().filter(|range| range.is_series() && !range.is_dropped_series())
 }
 

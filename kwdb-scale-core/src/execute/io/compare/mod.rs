@@ -63,6 +63,8 @@ pub struct Compare<'a> {
     pub earlier: Option<&'a Comparison>,
     /// The ranges to count first, because they have refused a change.
     pub doubted: &'a [RangeId],
+    /// The ids of the tables to compare. `None` is all.
+    pub tables: Option<&'a BTreeSet<u64>>,
     /// Gets the number of ranges that were counted, and the number of all.
     pub on_progress: OnProgress<'a>,
 }
@@ -96,6 +98,7 @@ struct Counter<'a> {
     effort: Effort,
     /// The ranges that come first. Each has its place in that order.
     doubted: BTreeMap<RangeId, usize>,
+    tables: Option<&'a BTreeSet<u64>>,
     /// The end of the time for the first pass, and afterwards of that for settling.
     until: Option<Timestamp>,
     round_trip: SignedDuration,
@@ -147,7 +150,7 @@ impl<'a> Compare<'a> {
             return Comparison::not_begun(format!("the ranges are unknown: {why}"), self.earlier);
         }
 
-        let mut counter = Counter::new(self.ports, obs, self.effort, self.doubted);
+        let mut counter = Counter::new(self.ports, obs, self.effort, self.doubted, self.tables);
         let mut watch = counter.fallen.clone().fuse();
         let mut comparing = pin!(async move {
             counter.measure_round_trip().await;
@@ -179,7 +182,13 @@ impl<'a> Compare<'a> {
 }
 
 impl<'a> Counter<'a> {
-    fn new(ports: &'a Ports, obs: &'a Observation, effort: Effort, doubted: &[RangeId]) -> Self {
+    fn new(
+        ports: &'a Ports,
+        obs: &'a Observation,
+        effort: Effort,
+        doubted: &[RangeId],
+        tables: Option<&'a BTreeSet<u64>>,
+    ) -> Self {
         let fallen = match effort {
             Effort::Proof => aftermath::await_fall(ports, obs).boxed(),
             _ => pending().boxed(),
@@ -187,7 +196,7 @@ impl<'a> Counter<'a> {
 
         // A range counts as skipped for lack of time until it is compared.
         let standings = BTreeMap::from_iter(
-            series_ranges(obs).map(|range| (range.range_id, Standing::Skipped(Skip::NoTime))),
+            ranges_of(obs, tables).map(|range| (range.range_id, Standing::Skipped(Skip::NoTime))),
         );
         let places = doubted.iter().enumerate().rev().map(|(place, range)| (*range, place));
 
@@ -196,6 +205,7 @@ impl<'a> Counter<'a> {
             obs: obs.clone(),
             effort,
             doubted: places.filter(|(range, _)| standings.contains_key(range)).collect(),
+            tables,
             until: effort.time_to_count().map(|time| later(ports.clock.now(), time)),
             round_trip: SignedDuration::ZERO,
             round_trips_left: MOST_ROUND_TRIPS,
@@ -315,7 +325,7 @@ impl<'a> Counter<'a> {
         }
 
         self.standings.retain(|_, standing| !matches!(standing, Standing::Skipped(Skip::Failed)));
-        for range in series_ranges(&self.obs) {
+        for range in ranges_of(&self.obs, self.tables) {
             self.standings.entry(range.range_id).or_insert(Standing::Skipped(Skip::NoTime));
         }
         self.count_each(&self.uncounted_ranges(), on_progress).await;
@@ -483,6 +493,13 @@ impl Standing {
 fn find_missing_in_gossip(obs: &Observation) -> Option<NodeId> {
     let mut available = obs.of_class(NodeClass::Member).filter(|node| node.is_available == Fact::Known(true));
     available.find(|node| node.is_healthy() != Fact::Known(true)).map(|node| node.id)
+}
+
+fn ranges_of<'a>(obs: &'a Observation, tables: Option<&BTreeSet<u64>>) -> impl Iterator<Item = &'a RangeRow> {
+    series_ranges(obs).filter(move |range| match tables {
+        Some(tables) => range.table_id.is_some_and(|table| tables.contains(&table)),
+        None => true,
+    })
 }
 
 /// Fails unless all queries succeed, because a range whose holders are unknown would look as if it had none.

@@ -39,7 +39,7 @@ impl RunningComparison {
                 *shared_tally.lock().unwrap_or_else(PoisonError::into_inner) = (counted, all);
             };
             let earlier = earlier.as_deref();
-            Compare { ports: &ports, control, effort, earlier, doubted: &doubted, on_progress }
+            Compare { ports: &ports, control, effort, earlier, doubted: &doubted, tables: None, on_progress }
                 .run_through(&gateway)
                 .await
         };

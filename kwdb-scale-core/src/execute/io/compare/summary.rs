@@ -12,7 +12,10 @@ impl Counter<'_> {
     pub(super) fn into_comparison(self, expiring: &BTreeSet<RangeId>) -> Comparison {
         let mut comparison = Comparison { ranges: Some(self.standings.len()), ..Comparison::default() };
         let mut skipped: BTreeMap<Skip, usize> = BTreeMap::new();
-        for standing in self.standings.values() {
+        for (range, standing) in &self.standings {
+            if matches!(standing, Standing::Equal) && self.left_out.is_empty() {
+                comparison.equal.insert(*range);
+            }
             if let Standing::Differs(suspicion) = standing {
                 comparison.short.extend(suspicion.confirmed().cloned());
                 comparison.suspected.extend(suspicion.open().cloned());
