@@ -177,6 +177,7 @@ impl Connector {
 pub(crate) struct TextRows {
     pub(crate) columns: Vec<String>,
     pub(crate) rows: Vec<Vec<Option<String>>>,
+    pub(crate) affected: u64,
 }
 
 impl TextRows {
@@ -266,6 +267,7 @@ impl Connection {
                     let cells = (0..row.len()).map(|i| row.try_get(i).map(|v| v.map(str::to_owned)));
                     text.rows.push(cells.collect::<Result<_, _>>()?);
                 }
+                SimpleQueryMessage::CommandComplete(affected) => text.affected = affected,
                 _ => {}
             }
         }

@@ -86,11 +86,13 @@
 mod config;
 mod connection;
 mod error;
+mod session;
 mod source;
 mod store;
 mod touch;
 
 pub use config::SqlSourceBuilder;
 pub use kwdb_scale_tls::{Secure, Security};
+pub use session::RewriteSession;
 pub use source::SqlSource;
 pub use store::{PostgresStore, PostgresStoreBuilder};

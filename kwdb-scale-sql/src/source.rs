@@ -142,6 +142,14 @@ impl SqlSource {
             .map_err(|error| self.inner.connector.peer(gateway).error(error.kind(), error.to_string()))
     }
 
+    pub(crate) fn connector(&self) -> &Connector {
+        &self.inner.connector
+    }
+
+    pub(crate) fn deadline(&self) -> Duration {
+        self.inner.deadline
+    }
+
     fn slot(&self, gateway: &Address) -> Arc<Slot> {
         let mut nodes = self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = nodes.entry(gateway.clone()).or_insert_with(|| {
@@ -337,7 +345,7 @@ impl SqlSource {
     }
 
     /// The inner error says that the statement was not sent.
-    async fn query_if_expected(
+    pub(crate) async fn query_if_expected(
         &self,
         gateway: &Address,
         connection: &mut Connection,

@@ -1,8 +1,10 @@
-//! The cure for short replicas: a person writes the missing rows again.
+//! The cure for short replicas: the missing rows are written again.
 //!
 //! With [`FOLLOWER_READS`], each scan reads a random replica of each range. So a statement with two scans can
 //! find the rows that one replica has and another lacks. Its insert reaches all replicas.
 
+mod obstacles;
+mod slices;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +13,9 @@ use std::ops::Bound;
 
 use jiff::Timestamp;
 
-use self::table::Table;
+pub use self::obstacles::{Obstacle, find_obstacle, queries_for_obstacles};
+pub use self::slices::{Periods, Slice};
+pub use self::table::{SESSION, Table};
 use super::Comparison;
 use crate::fact::Fact;
 use crate::host_facts::text;
@@ -23,12 +27,15 @@ use crate::version::Version;
 /// The first release that has [`FOLLOWER_READS`].
 const FIRST_RELEASE: Version = Version::new(3, 1, 0);
 
-type Window = (Bound<Timestamp>, Bound<Timestamp>);
+/// A rate of requests, above which a range lets any replica answer.
+pub const ANY_REPLICA: &str = "0.000001";
+
+pub type Window = (Bound<Timestamp>, Bound<Timestamp>);
 
 /// The statements that give every replica of some tables each row that any replica has. `Display` prints them
 /// with their risks, as SQL. Its alternate form, `{:#}`, adds the further steps as comments.
 ///
-/// **Let a person run them,** as "After a power cut" in `docs/failures.md` describes. They can bring back rows
+/// `Cluster::rewrite_rows` of `kwdb-scale` runs them. **Let a person decide on that.** They can bring back rows
 /// whose `DELETE` a replica has lost. Where one replica lacks a row and the others disagree on it, either value
 /// can win.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
@@ -92,8 +99,7 @@ impl Rewrite {
             }
         }
 
-        // The value is a rate of requests, above which a range lets any replica answer.
-        let mut statements = vec![format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001;")];
+        let mut statements = vec![format!("SET CLUSTER SETTING {FOLLOWER_READS} = {ANY_REPLICA};")];
         statements.extend(BTreeSet::from_iter(tables.iter().map(Table::insert_missing_rows)));
         statements.push(format!("RESET CLUSTER SETTING {FOLLOWER_READS};"));
         Some(Self {
@@ -116,7 +122,7 @@ fn ranges_to_cure<'a>(obs: &'a Observation, comparison: &Comparison) -> Vec<&'a 
 impl fmt::Display for Rewrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "-- These statements are one round of many. \"After a power cut\" in docs/failures.md has the loop.\n\
+            "-- These statements are one round of many. kwscale rewrite-rows runs them all.\n\
              -- They can bring back rows whose DELETE was lost. Where one replica lacks a row and the others\n\
              -- disagree on it, either value can win. They leave out rows with NaN, infinity or -0.",
         )?;

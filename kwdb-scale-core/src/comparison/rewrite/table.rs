@@ -5,7 +5,7 @@
 
 use std::ops::Bound;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::Window;
 use crate::rows::{ColumnRow, RangeRow, identifier};
@@ -15,27 +15,32 @@ use crate::statement::literal;
 /// each spell them.
 const SPECIAL_FLOATS: &str = "('NaN', '+Inf', '-Inf', '-0', 'nan', '-nan', 'inf', '-inf')";
 
-pub(super) struct Table<'a> {
+/// By default, the text of a float has only 15 digits.
+const EXACT_FLOATS: &str = "SET extra_float_digits = 3";
+
+/// The statements that prepare a session. The engine shifts timestamps by the whole hours of the session's zone.
+pub const SESSION: [&str; 3] = [EXACT_FLOATS, "SET tsinsert_direct = true", "SET TIME ZONE 'UTC'"];
+
+/// The rows of a table that lie in a window.
+#[derive(Clone, Debug)]
+pub struct Table {
     name: String,
-    time: &'a ColumnRow,
-    columns: Vec<&'a ColumnRow>,
+    time: ColumnRow,
+    columns: Vec<ColumnRow>,
     window: Window,
 }
 
-impl<'a> Table<'a> {
+impl Table {
     /// Fails with the reason why the table of `range` gets no statement.
-    pub(super) fn new(
-        range: &RangeRow,
-        columns: &'a [ColumnRow],
-        window: Window,
-    ) -> Result<Self, &'static str> {
+    pub fn new(range: &RangeRow, columns: &[ColumnRow], window: Window) -> Result<Self, &'static str> {
         let (database, table) =
             range.database.as_ref().zip(range.table.as_ref()).ok_or("its name is unknown")?;
         // Without the schema, the first name could also mean a schema of the session's database.
         let name = format!("{}.public.{}", identifier(database), identifier(table));
 
-        let columns = Vec::from_iter(columns.iter().filter(|column| Some(column.table_id) == range.table_id));
-        let time = *columns.first().ok_or("the cluster lists no columns for it")?;
+        let columns =
+            Vec::from_iter(columns.iter().filter(|column| Some(column.table_id) == range.table_id).cloned());
+        let time = columns.first().ok_or("the cluster lists no columns for it")?.clone();
         if !time.sql_type.starts_with("TIMESTAMP") || !columns.iter().any(|column| column.is_primary_tag) {
             return Err("its timestamp or its primary tags are unknown");
         }
@@ -48,7 +53,22 @@ impl<'a> Table<'a> {
         Ok(Self { name, time, columns, window })
     }
 
-    pub(super) fn insert_missing_rows(&self) -> String {
+    #[must_use]
+    pub fn within(&self, window: Window) -> Self {
+        Self { window, ..self.clone() }
+    }
+
+    /// Returns a query for the start of each period, and the number of its rows.
+    pub fn count_by_period(&self, length: SignedDuration) -> String {
+        let time = identifier(&self.time.name);
+        let length = match length.as_secs() {
+            0 => format!("{}ms", length.as_millis()),
+            seconds => format!("{seconds}s"),
+        };
+        format!("SELECT time_bucket({time}, '{length}'), count(*) FROM {} GROUP BY 1", self.scan("a", None))
+    }
+
+    pub fn insert_missing_rows(&self) -> String {
         let columns = self.column_list();
         let source = self.scan("a", self.has_no_special_float().into_iter().chain([self.is_missing()]));
         format!("INSERT INTO {} ({columns}) SELECT {columns} FROM {source};", self.name)
@@ -56,15 +76,32 @@ impl<'a> Table<'a> {
 
     /// Returns a query that gives an `INSERT … VALUES` for each missing row with a special float.
     pub(super) fn select_special_rows(&self) -> Option<String> {
-        let has_special_float = format!("NOT ({})", self.has_no_special_float()?);
-        let source = self.scan("a", [has_special_float, self.is_missing()]);
+        let source = self.scan_special_rows()?;
+        Some(format!("{EXACT_FLOATS}; SELECT {} FROM {source};", self.compose_insert()))
+    }
 
-        let head = literal(&format!("INSERT INTO {} ({}) VALUES (", self.name, self.column_list()));
-        let values = Vec::from_iter(self.columns.iter().copied().map(select_as_literal)).join(", ");
-        // By default, the text of a float has only 15 digits.
+    /// Like `select_special_rows`, but each row has its key first. Its insert is NULL
+    /// if it has negative infinity, for which KWDB has no literal.
+    pub fn select_special_rows_with_keys(&self) -> Option<String> {
+        let source = self.scan_special_rows()?;
+        let tags = self.columns.iter().filter(|column| column.is_primary_tag);
+        let key = select_as_list([&self.time].into_iter().chain(tags));
+
+        let is_writable = self.has_no_float_among("('-Inf', '-inf')")?;
         Some(format!(
-            "SET extra_float_digits = 3; SELECT {head} || concat_ws(', ', {values}) || ');' FROM {source};"
+            "SELECT {key}, CASE WHEN {is_writable} THEN {} END FROM {source}",
+            self.compose_insert()
         ))
+    }
+
+    fn scan_special_rows(&self) -> Option<String> {
+        let has_special_float = format!("NOT ({})", self.has_no_special_float()?);
+        Some(self.scan("a", [has_special_float, self.is_missing()]))
+    }
+
+    fn compose_insert(&self) -> String {
+        let head = literal(&format!("INSERT INTO {} ({}) VALUES (", self.name, self.column_list()));
+        format!("{head} || {} || ');'", select_as_list(&self.columns))
     }
 
     /// KWDB discards the stored count of a device in a partition when a write overlaps the rows that it has
@@ -114,10 +151,14 @@ impl<'a> Table<'a> {
     }
 
     fn has_no_special_float(&self) -> Option<String> {
+        self.has_no_float_among(SPECIAL_FLOATS)
+    }
+
+    fn has_no_float_among(&self, spellings: &str) -> Option<String> {
         let mut conditions = Vec::new();
         for float in self.columns.iter().filter(|column| is_float(column)) {
             let name = identifier(&float.name);
-            conditions.push(format!("(a.{name} IS NULL OR a.{name}::STRING NOT IN {SPECIAL_FLOATS})"));
+            conditions.push(format!("(a.{name} IS NULL OR a.{name}::STRING NOT IN {spellings})"));
         }
         (!conditions.is_empty()).then(|| conditions.join(" AND "))
     }
@@ -134,6 +175,10 @@ fn compare_with(time: &str, sign: char, bound: Bound<Timestamp>) -> Option<Strin
         Bound::Unbounded => return None,
     };
     Some(format!("{time} {sign}{or_equal} '{}'", at.strftime("%Y-%m-%d %H:%M:%S%.f+00:00")))
+}
+
+fn select_as_list<'a>(columns: impl IntoIterator<Item = &'a ColumnRow>) -> String {
+    format!("concat_ws(', ', {})", Vec::from_iter(columns.into_iter().map(select_as_literal)).join(", "))
 }
 
 /// Only KWDB's direct path for inserts accepts `NaN`, and it takes no cast and no quoted number.
