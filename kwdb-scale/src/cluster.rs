@@ -65,6 +65,8 @@ pub(crate) struct Extras {
 /// | exit | [`close`](Self::close) |
 /// | follow the progress of an operation | [`Operation::events`](crate::Operation::events) for your own, and [`follow`](Self::follow) or [`progress`](Self::progress) for any |
 /// | see the nodes, their disks and the health of ranges | [`status`](Self::status) |
+/// | find out which nodes to start while the cluster does not answer | [`outage`](Self::outage) |
+/// | find and restore missing rows after a power cut | [`compare_rows`](Self::compare_rows), then [`rewrite_rows`](Self::rewrite_rows) |
 /// | list past operations | [`history`](Self::history) |
 /// | ask before you reboot or wipe a machine | [`ok_to_stop`](Self::ok_to_stop), [`safe_to_wipe`](Self::safe_to_wipe) |
 /// | leave all changes to a loop | [`Controller`](crate::controller::Controller) |

@@ -178,7 +178,7 @@ impl Cluster {
         if self.owner_of(&plan.cluster_id) == Owner::This { Ok(()) } else { Err(error) }
     }
 
-    fn must_be_same_id(&self, wanted: &ClusterId, found: ClusterId) -> Result<(), Error> {
+    pub(crate) fn must_be_same_id(&self, wanted: &ClusterId, found: ClusterId) -> Result<(), Error> {
         if found == *wanted {
             return Ok(());
         }

@@ -280,6 +280,8 @@ mod journals;
 mod rows;
 mod safety;
 
+mod rewrite;
+
 mod access;
 mod admission;
 mod change;
@@ -354,6 +356,7 @@ pub use outage::{Outage, OutageAdvice, OutageHost};
 pub use plan::{Plan, Start};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
+pub use rewrite::{RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 pub use rows::RowStatus;
 pub use safety::{Answer, SharedMachine, StopRequest, Untested};
 pub use spec::{

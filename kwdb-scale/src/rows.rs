@@ -1,18 +1,19 @@
 //! Compares the rows of time-series replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, RangeBounds};
+use std::ops::RangeBounds;
 
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite};
+use kwdb_scale_core::comparison::rewrite::Window;
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite, series_ranges};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::rows::{ColumnRow, Query, Rows};
-use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_core::rows::{ColumnRow, Query, RangeRow, Rows};
+use kwdb_scale_core::topology::{ClusterId, NodeClass};
 use serde::Serialize;
 
 use crate::access::{expected, no_journal};
@@ -31,11 +32,54 @@ pub struct RowStatus {
     pub comparison: Comparison,
     /// The description of the short replicas, with their cure. `None` if none is short.
     pub finding: Option<Finding>,
-    /// The statements with which a person cures the short replicas. `None` if none is short, or if the
+    /// The statements of one round of [`Cluster::rewrite_rows`]. `None` if none is short, or if the
     /// finding says why they must not run.
     pub rewrite: Option<Rewrite>,
     /// The other findings of the comparison, such as a suspicion that could not be settled, or a crash.
     pub warnings: Vec<Finding>,
+    #[serde(skip)]
+    pub(crate) seen: Seen,
+}
+
+/// What a person approves. A caller can edit the public fields, and a name can pass to another table.
+#[derive(Clone, Debug)]
+pub(crate) struct Seen {
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// The names of the tables whose replicas differ, by id.
+    pub(crate) tables: BTreeMap<u64, String>,
+    pub(crate) window: Window,
+    are_others_equal: bool,
+}
+
+impl RowStatus {
+    /// Returns the tables to which [`Cluster::rewrite_rows`] may write, each as `database.table`.
+    pub fn tables_to_rewrite(&self) -> impl Iterator<Item = &str> {
+        self.seen.tables.values().map(String::as_str)
+    }
+
+    /// Returns `true` if all ranges of the remaining tables were compared, and found equal.
+    pub fn are_other_tables_equal(&self) -> bool {
+        self.seen.are_others_equal
+    }
+}
+
+impl Seen {
+    fn new(observation: &Observation, comparison: &Comparison, window: Window) -> Self {
+        let mut tables = BTreeMap::new();
+        // A suspicion alone is no reason to write.
+        if !comparison.short.is_empty() {
+            for replica in comparison.short.iter().chain(&comparison.suspected) {
+                let id = observation.range(replica.range).and_then(|range| range.table_id);
+                tables.extend(id.map(|id| (id, replica.table.clone())));
+            }
+        }
+
+        let is_rewritten = |range: &RangeRow| range.table_id.is_some_and(|id| tables.contains_key(&id));
+        let mut others = series_ranges(observation).filter(|range| !is_rewritten(range));
+        let are_others_equal =
+            comparison.ranges.is_some() && others.all(|range| comparison.has_found_equal(range.range_id));
+        Self { cluster_id: observation.cluster_id.known().cloned(), tables, window, are_others_equal }
+    }
 }
 
 /// # Comparing time-series rows
@@ -69,9 +113,9 @@ impl Cluster {
         self.compare_rows_with_window(.., on_progress).await
     }
 
-    /// Like [`compare_rows`](Self::compare_rows), but the statements of the [rewrite](RowStatus::rewrite) read
-    /// only the rows whose timestamps lie in `window`, such as `start..end`. Use it to cure a large table in
-    /// slices. The comparison still counts all rows.
+    /// Like [`compare_rows`](Self::compare_rows), but [`rewrite_rows`](Self::rewrite_rows) and the
+    /// [statements](RowStatus::rewrite) then read only the rows whose timestamps lie in `window`, such as
+    /// `start..end`. The comparison still counts all rows.
     ///
     /// # Errors
     /// See [`compare_rows`](Self::compare_rows).
@@ -88,7 +132,7 @@ impl Cluster {
     /// would have for the result.
     fn compare_all_rows<'a>(
         &'a self,
-        window: (Bound<Timestamp>, Bound<Timestamp>),
+        window: Window,
         on_progress: OnProgress<'a>,
     ) -> BoxFuture<'a, Result<RowStatus, Error>> {
         Box::pin(async move {
@@ -107,11 +151,16 @@ impl Cluster {
                 columns.insert(database, self.read_columns(&observation, database).await);
             }
             let rewrite = Rewrite::of(&observation, &comparison, &columns, window);
-            Ok(RowStatus { comparison, finding, rewrite, warnings })
+            let seen = Seen::new(&observation, &comparison, window);
+            Ok(RowStatus { comparison, finding, rewrite, warnings, seen })
         })
     }
 
-    async fn read_columns(&self, observation: &Observation, database: &str) -> Fact<Vec<ColumnRow>> {
+    pub(crate) async fn read_columns(
+        &self,
+        observation: &Observation,
+        database: &str,
+    ) -> Fact<Vec<ColumnRow>> {
         let query = Query::Columns(database.to_owned());
         match self.ports().facts.fetch(&observation.gateway, &query).await.map(|answer| answer.rows) {
             Ok(Rows::Columns(columns)) => Fact::Known(columns),

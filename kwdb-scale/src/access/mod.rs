@@ -2,6 +2,7 @@
 
 pub(crate) mod expected;
 mod inspector;
+pub(crate) mod session;
 mod supplied;
 mod transport;
 

@@ -9,7 +9,8 @@ impl Cluster {
     ///
     /// From now on, a call that would start, resume, suspend or undo an operation fails with
     /// [`ErrorReason::Closed`](crate::ErrorReason::Closed). If such a call is under way, this waits for it
-    /// and shuts its operation down. The handle can still read and plan.
+    /// and shuts its operation down. A [rewrite of rows](Self::rewrite_rows) ends too. The handle can still
+    /// read and plan.
     ///
     /// If the future is dropped after its first poll, the handle stays closed, but its operation may go on.
     ///

@@ -733,6 +733,17 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::warn_of_follower_reads,
     },
     Check {
+        name: "random-replicas",
+        what: "the same before a change, during which a query could read a replica that is still empty",
+        source: "a scan chooses among all replicas, learners included (distsql_physical_planner.go)",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster],
+        when: &[Plan, Start],
+        subject: None,
+        run: replica_rows::warn_of_follower_reads,
+    },
+    Check {
         name: comparison::EXTENT_CHECK,
         what: "in how many time-series ranges the rows were compared",
         source: "each count scans the meta ranges (server/admin.go)",

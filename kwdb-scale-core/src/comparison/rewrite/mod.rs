@@ -18,7 +18,6 @@ pub use self::slices::{Periods, Slice};
 pub use self::table::{SESSION, Table};
 use super::Comparison;
 use crate::fact::Fact;
-use crate::host_facts::text;
 use crate::observation::Observation;
 use crate::policy::{DEDUP_RULE, FOLLOWER_READS, RANGE_CACHE};
 use crate::rows::{ColumnRow, RangeRow};
@@ -88,12 +87,8 @@ impl Rewrite {
         let mut tables = Vec::new();
         let mut why_left_out = BTreeMap::new();
         for range in ranges {
-            let table = match range.database.as_deref().and_then(|name| columns_by_database.get(name)) {
-                Some(Fact::Known(columns)) => Table::new(range, columns, window).map_err(str::to_owned),
-                Some(Fact::Unknown(why)) => Err(format!("its columns are unknown: {}", text(why))),
-                None => Err("its database is unknown".to_owned()),
-            };
-            match table {
+            let columns = range.database.as_deref().and_then(|name| columns_by_database.get(name));
+            match Table::of(range, columns, window) {
                 Ok(table) => tables.push(table),
                 Err(why) => why_left_out.extend([(range.label(), why)]),
             }

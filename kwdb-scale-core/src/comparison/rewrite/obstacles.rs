@@ -16,6 +16,15 @@ pub struct Obstacle {
 }
 
 impl Obstacle {
+    pub fn unreadable(why: &str) -> Self {
+        let message = format!("the cluster does not answer: {why}");
+        Self {
+            check: "cluster-readable",
+            message,
+            cure: "follow the advice of status, and try again".to_owned(),
+        }
+    }
+
     pub fn of_crash(comparison: &Comparison) -> Option<Self> {
         let crash = comparison.crashes.first()?;
         Some(Self { check: CRASH_CHECK, message: crash.describe(), cure: crash.cure() })
@@ -38,11 +47,7 @@ pub fn find_obstacle(first: &Observation, now: &Observation) -> Option<Obstacle>
     if let Some(why) =
         now.ranges.why_unknown().or(now.settings.why_unknown()).or(now.membership.why_unknown())
     {
-        return obstacle(
-            "cluster-readable",
-            &format!("the cluster cannot be read: {why}"),
-            "try again when it answers",
-        );
+        return Some(Obstacle::unreadable(why));
     }
     if let Some(why) = NoRewrite::find(first).or(NoRewrite::find(now)) {
         return obstacle(

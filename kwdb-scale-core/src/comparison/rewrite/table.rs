@@ -8,6 +8,8 @@ use std::ops::Bound;
 use jiff::{SignedDuration, Timestamp};
 
 use super::Window;
+use crate::fact::Fact;
+use crate::host_facts::text;
 use crate::rows::{ColumnRow, RangeRow, identifier};
 use crate::statement::literal;
 
@@ -24,6 +26,9 @@ pub const SESSION: [&str; 3] = [EXACT_FLOATS, "SET tsinsert_direct = true", "SET
 /// The rows of a table that lie in a window.
 #[derive(Clone, Debug)]
 pub struct Table {
+    database: String,
+    table: String,
+    /// Both, quoted.
     name: String,
     time: ColumnRow,
     columns: Vec<ColumnRow>,
@@ -32,7 +37,19 @@ pub struct Table {
 
 impl Table {
     /// Fails with the reason why the table of `range` gets no statement.
-    pub fn new(range: &RangeRow, columns: &[ColumnRow], window: Window) -> Result<Self, &'static str> {
+    pub fn of(
+        range: &RangeRow,
+        columns: Option<&Fact<Vec<ColumnRow>>>,
+        window: Window,
+    ) -> Result<Self, String> {
+        match columns {
+            Some(Fact::Known(columns)) => Self::new(range, columns, window).map_err(str::to_owned),
+            Some(Fact::Unknown(why)) => Err(format!("its columns are unknown: {}", text(why))),
+            None => Err("its database is unknown".to_owned()),
+        }
+    }
+
+    fn new(range: &RangeRow, columns: &[ColumnRow], window: Window) -> Result<Self, &'static str> {
         let (database, table) =
             range.database.as_ref().zip(range.table.as_ref()).ok_or("its name is unknown")?;
         // Without the schema, the first name could also mean a schema of the session's database.
@@ -50,7 +67,11 @@ impl Table {
         if has_control(&name) || columns.iter().any(|column| has_control(&column.name)) {
             return Err("its name or that of a column has control characters; rename it");
         }
-        Ok(Self { name, time, columns, window })
+        Ok(Self { database: database.clone(), table: table.clone(), name, time, columns, window })
+    }
+
+    pub fn names(&self) -> (&str, &str) {
+        (&self.database, &self.table)
     }
 
     #[must_use]

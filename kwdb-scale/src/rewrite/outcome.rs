@@ -1,0 +1,187 @@
+//! The progress and the result of a rewrite.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use kwdb_scale_core::assess::Finding;
+use serde::Serialize;
+
+const KEYS_SHOWN: usize = 10;
+
+/// The result of [`Cluster::rewrite_rows`](crate::Cluster::rewrite_rows). `Display` prints it for a person, and
+/// its alternate form, `{:#}`, lists every row that was left out.
+#[derive(Clone, Debug, Default, Serialize)]
+#[must_use = "a replica may still be short, or a setting may still be on"]
+#[non_exhaustive]
+pub struct Rewritten {
+    /// The result for each table.
+    pub tables: Vec<RewrittenTable>,
+    /// The reason why it has ended early.
+    ///
+    /// | check | reason |
+    /// |---|---|
+    /// | `rewrite-balancing` | Time-series balancing is on |
+    /// | `rewrite-lock` | An operation runs, or the lock cannot be read |
+    /// | `rewrite-members`, `rewrite-moves` | A member is not up, or a replica is being copied |
+    /// | `rewrite-range-cache` | The statements would crash nodes |
+    /// | `rewrite-supported` | KWDB is too old, or keeps duplicates |
+    /// | `rewrite-setting` | The setting for random replicas cannot be changed, or somebody else has changed it |
+    /// | `count-crashed`, `cluster-readable` | A count has crashed a member, or the cluster does not answer |
+    /// | `rewrite-stopped` | The handle was closed |
+    pub stopped_by: Option<Finding>,
+    /// The statement that a person must run, because the setting for random replicas could not be restored.
+    pub unrestored: Option<String>,
+}
+
+/// One table in [`Rewritten`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct RewrittenTable {
+    /// Its name, as `database.table`.
+    pub table: String,
+    /// The state in which it was left.
+    #[serde(flatten)]
+    pub outcome: RewriteOutcome,
+    /// The number of rounds that it took part in.
+    pub rounds: usize,
+    /// The number of rows that were written, without those of a statement that has failed or was cut short.
+    pub rows_written: u64,
+    /// The missing rows that could not be written exactly, such as one with negative infinity. Each is given by
+    /// its timestamp and its primary tags, as SQL. Send them again from their source.
+    pub left_out: BTreeSet<String>,
+}
+
+/// The state of a table after a rewrite.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case", tag = "outcome", content = "detail")]
+#[non_exhaustive]
+pub enum RewriteOutcome {
+    /// Its replicas have equal counts. With no rounds, they had them before.
+    Equal,
+    /// A replica is still short.
+    Short,
+    /// The counts of its replicas differ, but those of no hour do. Suspect false stored counts, or a retention.
+    SuspectStoredCounts,
+    /// Its rounds have run, but not all of its replicas could be compared afterwards.
+    NotCompared,
+    /// The rewrite has [stopped](Rewritten::stopped_by) before this table was done.
+    Unfinished,
+    /// It was given up for this reason, whose wording may change.
+    Failed(String),
+}
+
+/// What a rewrite is doing.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum RewriteProgress {
+    /// It compares the replicas of the remaining tables.
+    Comparing {
+        /// The number of ranges that were counted.
+        counted: usize,
+        /// The number of all.
+        of: usize,
+    },
+    /// It looks for the hours in which the replicas of this table differ.
+    Searching(String),
+    /// A round begins on one table.
+    #[non_exhaustive]
+    Writing {
+        /// The table.
+        table: String,
+        /// The number of the round, from 1.
+        round: usize,
+        /// The number of rounds before its first comparison.
+        least: usize,
+        /// The rows that were written to this table so far.
+        rows_written: u64,
+    },
+}
+
+impl Rewritten {
+    /// What a person must know before a rewrite. The wording may change.
+    pub const RISKS: &str = "\
+        Rows whose DELETE a replica has lost come back. Where one replica lacks a row and the others disagree on \
+        it, either value can win. So stop the clients that delete or correct rows, and alter no table.\n\
+        If a primary tag contains a zero byte, its rows are copied to another device. That cannot be detected.\n\
+        Meanwhile, clients read random replicas, and so can miss rows. Streams do not capture the written rows.";
+
+    /// Returns `true` if every table is equal, no row was left out, and the setting is restored.
+    pub fn is_complete(&self) -> bool {
+        let is_cured =
+            |table: &RewrittenTable| table.outcome == RewriteOutcome::Equal && table.left_out.is_empty();
+        self.tables.iter().all(is_cured) && self.stopped_by.is_none() && self.unrestored.is_none()
+    }
+}
+
+impl fmt::Display for Rewritten {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for table in &self.tables {
+            table.fmt(f)?;
+            writeln!(f)?;
+        }
+
+        let equal = self.tables.iter().filter(|table| table.outcome == RewriteOutcome::Equal).count();
+        write!(f, "{equal} of {} tables have equal replicas now", self.tables.len())?;
+        if let Some(Finding { message, cure, .. }) = &self.stopped_by {
+            write!(f, "\nthe rewrite has stopped: {message}\ncure: {}", cure.as_deref().unwrap_or_default())?;
+        }
+        if let Some(statement) = &self.unrestored {
+            write!(
+                f,
+                "\na setting could not be restored, so clients may still read random replicas; run:\n{statement}"
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for RewrittenTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { table, outcome, rounds, rows_written, left_out } = self;
+        write!(f, "{table}: {rows_written} rows written in {rounds} rounds; {outcome}")?;
+        if left_out.is_empty() {
+            return Ok(());
+        }
+
+        write!(
+            f,
+            "\n  {} rows cannot be written exactly, so send them again from their source:",
+            left_out.len()
+        )?;
+        let shown = if f.alternate() { left_out.len() } else { KEYS_SHOWN };
+        for key in left_out.iter().take(shown) {
+            write!(f, "\n    {key}")?;
+        }
+        if left_out.len() > shown {
+            write!(f, "\n    and {} more", left_out.len() - shown)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for RewriteOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Equal => "its replicas are equal",
+            Self::Short => "a replica is still short: see \"If a difference remains\" in docs/failures.md",
+            Self::SuspectStoredCounts => {
+                "its replicas differ, but no hour does: see \"False stored counts\" in docs/failures.md"
+            }
+            Self::NotCompared => "not all of its replicas could be compared: run status --rows",
+            Self::Unfinished => "it is unfinished",
+            Self::Failed(why) => return write!(f, "it was given up, because {why}"),
+        })
+    }
+}
+
+impl fmt::Display for RewriteProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Comparing { counted, of } => write!(f, "comparing rows: {counted} of {of} ranges"),
+            Self::Searching(table) => write!(f, "{table}: looking for the hours that differ"),
+            Self::Writing { table, round, least, rows_written } => {
+                write!(f, "{table}: round {round} of at least {least}, {rows_written} rows written")
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Runs the statements of one table.
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::comparison::rewrite::{Obstacle, Periods, Table, Window};
+use kwdb_scale_core::comparison::series_ranges;
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::rows::RangeRow;
+
+use super::outcome::RewrittenTable;
+use super::setting::must_be_on;
+use super::watch::Watch;
+use crate::access::session::{Read, Session, TextRows, Write};
+
+/// A period with too many rows is searched again with the next length.
+const LENGTHS: [SignedDuration; 4] = [
+    SignedDuration::from_hours(1),
+    SignedDuration::from_mins(1),
+    SignedDuration::from_secs(1),
+    SignedDuration::from_millis(10),
+];
+
+pub(super) struct Target {
+    pub(super) id: u64,
+    pub(super) table: Table,
+    /// Read before the columns, so that no change of those goes unnoticed.
+    pub(super) definition: TextRows,
+    pub(super) has_many_replicas: bool,
+}
+
+pub(super) enum Setback {
+    Obstacle(Obstacle),
+    Altered,
+    Error(PortError),
+}
+
+impl From<Obstacle> for Setback {
+    fn from(obstacle: Obstacle) -> Self {
+        Self::Obstacle(obstacle)
+    }
+}
+
+impl From<PortError> for Setback {
+    fn from(error: PortError) -> Self {
+        Self::Error(error)
+    }
+}
+
+pub(super) struct Statements<'a> {
+    pub(super) watch: &'a Watch,
+    pub(super) session: &'a mut dyn Session,
+    pub(super) target: &'a Target,
+}
+
+impl Statements<'_> {
+    pub(super) async fn find_slices(&mut self, window: Window) -> Result<Vec<Window>, Setback> {
+        let mut slices = Vec::new();
+        let mut too_large = vec![window];
+        for length in LENGTHS {
+            for window in std::mem::take(&mut too_large) {
+                for slice in self.count_periods(window, length).await?.differing(length, window) {
+                    let list = if slice.is_too_large() { &mut too_large } else { &mut slices };
+                    list.push(slice.window);
+                }
+            }
+        }
+        slices.extend(too_large);
+        Ok(slices)
+    }
+
+    async fn count_periods(&mut self, window: Window, length: SignedDuration) -> Result<Periods, Setback> {
+        // These reads miss a short replica with a chance of 0.15 %.
+        let reads = if self.target.has_many_replicas { 30 } else { 16 };
+        let table = self.target.table.within(window);
+        self.must_be_safe().await?;
+
+        let counting = async {
+            let mut periods = Periods::default();
+            for _ in 0..reads {
+                let rows = self.session.read(Read::CountsByPeriod(&table, length)).await?;
+                let counts: Option<Vec<_>> = rows.iter().map(|row| parse_count(row)).collect();
+                periods.add_read(counts.ok_or_else(malformed)?);
+            }
+            Ok(periods)
+        };
+        self.watch.during(counting).await?
+    }
+
+    pub(super) async fn write_slice(
+        &mut self,
+        window: Window,
+        result: &mut RewrittenTable,
+    ) -> Result<(), Setback> {
+        let table = self.target.table.within(window);
+        result.rows_written += self.write(Write::MissingRows(&table)).await??;
+
+        for row in self.watch.during(self.session.read(Read::SpecialRows(&table))).await?? {
+            let [Some(key), insert] = row.as_slice() else { return Err(malformed().into()) };
+            let Some(insert) = insert else {
+                result.left_out.insert(key.clone());
+                continue;
+            };
+
+            match self.write(Write::SpecialRow(insert)).await? {
+                Ok(rows) => {
+                    result.rows_written += rows;
+                    result.left_out.remove(key);
+                }
+                Err(error) if error.kind().is_transient() => return Err(error.into()),
+                Err(_) => {
+                    result.left_out.insert(key.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The inner error is that of the insert itself.
+    async fn write(&mut self, write: Write<'_>) -> Result<Result<u64, PortError>, Setback> {
+        self.must_be_safe().await?;
+        Ok(self.watch.during(self.session.write(write)).await?)
+    }
+
+    async fn must_be_safe(&mut self) -> Result<(), Setback> {
+        let Target { id, table, definition, .. } = self.target;
+        let now = self.watch.look().await?;
+        must_be_on(&now)?;
+
+        // The definition lacks the name of the database.
+        let has_name =
+            |range: &RangeRow| range.database.as_deref().zip(range.table.as_deref()) == Some(table.names());
+        let current = self.watch.during(self.session.read(Read::Definition(*id))).await??;
+        if current != *definition || !ranges_of(&now, *id).any(has_name) {
+            return Err(Setback::Altered);
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn ranges_of(observation: &Observation, table: u64) -> impl Iterator<Item = &RangeRow> {
+    series_ranges(observation).filter(move |range| range.table_id == Some(table))
+}
+
+fn parse_count(row: &[Option<String>]) -> Option<(Timestamp, u64)> {
+    let [Some(start), Some(count)] = row else { return None };
+    Some((start.parse().ok()?, count.parse().ok()?))
+}
+
+fn malformed() -> PortError {
+    PortError::new(PortErrorKind::Malformed, "the server's answer has an unexpected form")
+}

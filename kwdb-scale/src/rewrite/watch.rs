@@ -1,0 +1,75 @@
+//! Tests that a rewrite may go on.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kwdb_scale_core::comparison::rewrite::{Obstacle, find_obstacle, queries_for_obstacles};
+use kwdb_scale_core::observation::{Observation, Reply};
+use kwdb_scale_core::ports::Ports;
+
+use crate::cluster::Cluster;
+
+const POLL: Duration = Duration::from_secs(2);
+
+pub(super) struct Watch {
+    pub(super) cluster: Cluster,
+    pub(super) ports: Ports,
+    pub(super) first: Observation,
+}
+
+impl Watch {
+    pub(super) fn new(cluster: &Cluster, first: Observation) -> Self {
+        Self { cluster: cluster.clone(), ports: cluster.ports_of(&first), first }
+    }
+
+    /// Returns the ranges and the settings as they are now.
+    pub(super) async fn look(&self) -> Result<Observation, Obstacle> {
+        let deadline = self.cluster.0.access.observe_deadline();
+        let looking = async {
+            self.must_be_unlocked().await?;
+            let now = self.observe().await?;
+            find_obstacle(&self.first, &now).map_or(Ok(now), Err)
+        };
+        tokio::time::timeout(deadline, looking)
+            .await
+            .unwrap_or_else(|_| Err(Obstacle::unreadable("no answer in time")))
+    }
+
+    /// A statement can take minutes, in which a repair may begin to move replicas.
+    pub(super) async fn during<T>(&self, statement: impl Future<Output = T>) -> Result<T, Obstacle> {
+        let watching = async {
+            loop {
+                tokio::time::sleep(POLL).await;
+                self.look().await?;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = statement => Ok(result),
+            obstacle = watching => obstacle,
+        }
+    }
+
+    async fn observe(&self) -> Result<Observation, Obstacle> {
+        let gateway = &self.first.gateway;
+        let mut replies = Vec::new();
+        for query in queries_for_obstacles() {
+            let answer = self.ports.facts.fetch(gateway, &query).await;
+            let answer = answer.map_err(|error| Obstacle::unreadable(&error.chain()))?;
+            replies.push(Reply { gateway: gateway.clone(), query, result: Ok(answer) });
+        }
+        Ok(Observation::build(gateway, &replies, BTreeMap::new()))
+    }
+
+    async fn must_be_unlocked(&self) -> Result<(), Obstacle> {
+        let (message, cure) = match self.ports.lock.holder().await {
+            Ok(None) => return Ok(()),
+            Ok(Some(holder)) => (holder, "try again when that operation has ended or is paused"),
+            Err(error) => (
+                format!("it is unknown whether an operation runs: {}", error.chain()),
+                "try again when the lock can be read",
+            ),
+        };
+        Err(Obstacle { check: "rewrite-lock", message, cure: cure.to_owned() })
+    }
+}
