@@ -94,6 +94,22 @@ pub(crate) enum Command {
         #[arg(long, value_name = "DIR")]
         journal: Option<PathBuf>,
     },
+    /// Restore the time-series rows that replicas lack after a power cut.
+    ///
+    /// It shows the tables and the risks, and asks. Exits with 0 if all replicas are equal afterwards, with 5 if
+    /// one may still be short, and with 3 if it is refused or some were not compared.
+    RewriteRows {
+        /// Do not ask.
+        #[arg(short, long)]
+        yes: bool,
+        /// Write only the rows from this time on, such as '2027-01-02 03:00'. It is this machine's time, unless it
+        /// ends in Z, an offset, or a zone in brackets.
+        #[arg(long, value_name = "TIME", value_parser = crate::when::moment)]
+        from: Option<Timestamp>,
+        /// Write only the rows before this time.
+        #[arg(long, value_name = "TIME", value_parser = crate::when::moment)]
+        to: Option<Timestamp>,
+    },
     /// Plan a change.
     Plan {
         #[command(flatten)]

@@ -16,6 +16,7 @@ pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod recommission;
 pub(crate) mod resume;
+pub(crate) mod rewrite;
 pub(crate) mod rows;
 mod running;
 pub(crate) mod safety;

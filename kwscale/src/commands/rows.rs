@@ -10,7 +10,7 @@ use crate::failure::{Exit, Failure};
 use crate::screen::Names;
 use crate::terminal::Ui;
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) type Window = (Bound<Timestamp>, Bound<Timestamp>);
 

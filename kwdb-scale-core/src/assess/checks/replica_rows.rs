@@ -170,10 +170,12 @@ pub(crate) fn advise_rewrite(obs: &Observation) -> Option<String> {
 
     let mut advice = format!(
         "rewrite the rows, which gives every replica each row that any has, and keep {TS_REBALANCE} false until \
-         then: status --rows prints the statements"
+         then: kwscale rewrite-rows does that"
     );
     if may_cache_ranges(obs) {
-        advice.push_str(&format!(" once {RANGE_CACHE} is false, because they crash nodes while it is true"));
+        advice.push_str(&format!(
+            " once {RANGE_CACHE} is false, because its statements crash nodes while it is true"
+        ));
     }
     Some(advice)
 }

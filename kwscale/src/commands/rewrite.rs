@@ -1,0 +1,131 @@
+//! `rewrite-rows`: restores the rows that time-series replicas lack.
+
+use std::mem::discriminant;
+use std::time::Instant;
+
+use kwdb_scale::{Cluster, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable, RowStatus};
+use kwdb_scale_core::policy::TS_REBALANCE;
+use serde_json::json;
+
+use super::rows::{self, PROGRESS_INTERVAL, Window};
+use crate::cli::Global;
+use crate::failure::{Exit, Failure};
+use crate::open::open_with;
+use crate::screen::cluster_name;
+use crate::signals::StopSignals;
+use crate::terminal::Ui;
+
+pub(crate) async fn rewrite_rows(
+    ui: &Ui,
+    global: &Global,
+    window: Window,
+    yes: bool,
+) -> Result<Exit, Failure> {
+    let cluster = open_with(global, None).await?;
+    let seen = rows::compare(ui, &cluster, window).await?;
+    ui.say(&seen.comparison);
+    for warning in &seen.warnings {
+        ui.say(warning);
+    }
+    if seen.tables_to_rewrite().next().is_none() {
+        print(ui, &seen, &Rewritten::default())?;
+        return Ok(rows::exit_of(&seen));
+    }
+
+    cluster.may_rewrite_rows(&seen).await?;
+    show_tables_and_risks(ui, &seen);
+    let question = format!("Rewrite the rows of these tables in {}?", cluster_name(Some(cluster.label())));
+    if !yes && !ui.confirm(&question)? {
+        return Err(Failure::other("not confirmed: nothing was done"));
+    }
+
+    let rewritten = rewrite_until_signal(ui, &cluster, &seen).await?;
+    print(ui, &seen, &rewritten)?;
+
+    let exit = exit_of(&seen, &rewritten);
+    if exit == Exit::Done {
+        ui.say(format_args!(
+            "next: send the last minutes before the cut again from their source, and switch balancing on:\n  \
+             SET CLUSTER SETTING {TS_REBALANCE} = true;"
+        ));
+    } else if rewritten.is_complete() {
+        ui.say("not all other ranges could be compared, so run status --rows");
+    }
+    Ok(exit)
+}
+
+fn show_tables_and_risks(ui: &Ui, seen: &RowStatus) {
+    for table in seen.tables_to_rewrite() {
+        let differing = seen.comparison.short.iter().chain(&seen.comparison.suspected);
+        let replicas = Vec::from_iter(differing.filter(|replica| replica.table == table));
+        let missing: u64 = replicas.iter().map(|replica| replica.expected.saturating_sub(replica.rows)).sum();
+        let may_expire = replicas.iter().any(|replica| replica.has_retention);
+        let caveat = if may_expire { "; it has a retention, so those may be expired rows" } else { "" };
+        ui.say(format_args!("  {table}: its replicas lack {missing} rows{caveat}"));
+    }
+    ui.say(Rewritten::RISKS);
+}
+
+/// No signal ends the process, because that would leave the setting on.
+async fn rewrite_until_signal(ui: &Ui, cluster: &Cluster, seen: &RowStatus) -> Result<Rewritten, Failure> {
+    let mut signals = StopSignals::watch()?;
+    let mut rewriting = std::pin::pin!(cluster.rewrite_rows(seen, report_progress(ui)));
+    loop {
+        tokio::select! {
+            rewritten = &mut rewriting => return Ok(rewritten?),
+            _ = signals.next() => {
+                ui.say("stopping: a cluster setting is restored first, which can take a minute");
+                let cluster = cluster.clone();
+                tokio::spawn(async move { cluster.close().await });
+            }
+        }
+    }
+}
+
+fn report_progress(ui: &Ui) -> impl FnMut(RewriteProgress) + Send {
+    let mut last_kind = None;
+    let mut said_at = Instant::now();
+    move |progress| {
+        let kind = discriminant(&progress);
+        if last_kind.replace(kind) != Some(kind) || said_at.elapsed() >= PROGRESS_INTERVAL {
+            ui.say(progress);
+            said_at = Instant::now();
+        }
+    }
+}
+
+fn print(ui: &Ui, seen: &RowStatus, rewritten: &Rewritten) -> Result<(), Failure> {
+    let Rewritten { tables, stopped_by, unrestored, .. } = rewritten;
+    if ui.json() {
+        ui.print_json(&json!({
+            "schema": "kwscale.rewrite/v1",
+            "before": seen.comparison,
+            "tables": tables,
+            "stopped_by": stopped_by,
+            "unrestored": unrestored,
+        }))?;
+        if let Some(statement) = unrestored {
+            ui.say(format_args!("a setting could not be restored; run:\n{statement}"));
+        }
+    } else if tables.is_empty() {
+        ui.print("no short replica was found, so nothing was written");
+    } else {
+        // The keys of rows that were left out take a whole run to find again, so all are printed.
+        ui.print(format_args!("{rewritten:#}"));
+    }
+    Ok(())
+}
+
+fn exit_of(seen: &RowStatus, rewritten: &Rewritten) -> Exit {
+    let may_be_cured = |table: &RewrittenTable| {
+        matches!(table.outcome, RewriteOutcome::Equal | RewriteOutcome::NotCompared)
+            && table.left_out.is_empty()
+    };
+    if !rewritten.tables.iter().all(may_be_cured) || rewritten.unrestored.is_some() {
+        Exit::NeedsPerson
+    } else if rewritten.is_complete() && seen.are_other_tables_equal() {
+        Exit::Done
+    } else {
+        Exit::Refused
+    }
+}
