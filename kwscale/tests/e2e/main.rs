@@ -103,6 +103,7 @@ const NO_CLUSTER: &str = "no cluster has a part in it";
 /// Cases that need what simulated nodes lack, such as rows, or that confirm a simulated test.
 const REAL_ONLY: &[Entry] = &[
     real_only("power_cut_false_stored_counts_are_corrected", power_cut::false_stored_counts_are_corrected),
+    real_only("power_cut_random_bits_are_kept", power_cut::bits::every_value_is_kept_or_reported),
     real_only("controller_fences_a_node_that_is_cut_off", controller::fences_a_node_that_is_cut_off),
     real_only("systemd_cures_unreached_member", fleet::cures::unreached_member_gets_its_replicas),
     real_only(
@@ -234,14 +235,18 @@ const SLOW: &[Entry] = &[
         NO_CLUSTER,
     ),
     sim_only(
-        "power_cut_loop_ends_honestly",
-        power_cut::script::loop_ends_honestly_and_resets_its_setting,
+        "power_cut_recount_names_its_setting",
+        power_cut::script::recount_names_the_setting_that_it_cannot_restore,
         NO_CLUSTER,
     ),
     sim_only(
         "power_cut_recount_needs_equal_replicas",
         power_cut::script::recount_overwrites_only_equal_replicas,
         NO_CLUSTER,
+    ),
+    both(
+        "power_cut_interrupted_rewrite_restores_its_setting",
+        power_cut::interrupted_rewrite_restores_its_setting,
     ),
     both("power_cut_site_is_cured_and_scaled_out", power_cut::site_is_cured_and_scaled_out),
     both(

@@ -10,7 +10,7 @@ pub(crate) mod judge;
 pub(crate) mod operator;
 #[allow(dead_code, reason = "shared with the sequences")]
 #[path = "../../../../kwdb-scale/tests/sequences/random.rs"]
-mod random;
+pub(crate) mod random;
 mod round;
 #[allow(unused_imports, reason = "its unit test needs a harness")]
 #[path = "../../../src/commands/bench/series.rs"]

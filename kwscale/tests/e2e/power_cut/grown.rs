@@ -32,8 +32,7 @@ pub(crate) fn loss_in_the_newest_table_is_refused_and_cured(case: &Case) {
         refusal.says(&["comparing rows:", "node 3", &format!("plant.t{NEWEST}"), "nothing was done"]);
         assert!(!lab.status().is_decommissioning(4));
 
-        follow_manual(case, &lab, "tee rows.txt").exit(0);
-        follow_manual(case, &lab, "for round in").exit(0).says(&["equal after"]);
+        lab.kwscale(&["rewrite-rows", "--yes"]).exit(0).says(&[&format!("plant.t{NEWEST}: ")]);
         follow_manual(case, &lab, "ts_consider_rebalance.enabled = true").exit(0);
 
         // This takes longer than a command usually may.

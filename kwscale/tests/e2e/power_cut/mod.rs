@@ -2,6 +2,7 @@
 //!
 //! Each real node gets a disk of its own. A copy of its blocks lacks what the node has not synced.
 
+pub(crate) mod bits;
 pub(crate) mod grown;
 mod meters;
 pub(crate) mod script;
@@ -12,9 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use self::meters::{DEVICES, PARTITION, SpecialFloats};
 use crate::rows::{ALL_EQUAL, SHORT_REPLICA, compare_replicas, empty_version_files};
-use crate::support::{Case, Out, REFUSED, TestLab};
+use crate::support::{Case, Out, REFUSED, TestLab, USAGE};
 
 const PAGE: &str = include_str!("../../../../docs/failures.md");
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
@@ -30,13 +33,11 @@ pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
     site.lab
         .kwscale(&["plan", "scale-out", "n4", "--wait-healthy", "2m"])
         .exit(REFUSED)
-        .says(&["rewrite the rows"]);
+        .says(&["kwscale rewrite-rows"]);
 
     let mut rows = site.read_any_replica(synced);
     if case.real.is_some() {
-        rows.extend(site.cure_all_but_special_floats_under_a_writer());
-        site.follow_manual("-- special: ").exit(0);
-        site.run_loop_until_equal();
+        rows.extend(site.cure_under_a_writer());
     } else {
         site.cure();
     }
@@ -68,6 +69,29 @@ pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
     site.assert_every_replica_has(&rows);
 }
 
+pub(crate) fn interrupted_rewrite_restores_its_setting(case: &Case) {
+    let site = Site::new(case, SpecialFloats::InEveryBatch);
+    site.cut_power();
+    site.start(&MEMBERS);
+    site.await_short_nodes(&[2, 3]);
+    site.lab
+        .kwscale(&["rewrite-rows", "--yes"])
+        .exit(REFUSED)
+        .says(&["ts_consider_rebalance.enabled = false"]);
+    site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
+    site.lab.kwscale(&["rewrite-rows"]).exit(USAGE).says(&["plant.meters", "DELETE", "--yes"]);
+
+    let rewrite = site.lab.start(&["rewrite-rows", "--yes", "--format", "json"]);
+    case.until("the rounds have begun", 120, || rewrite.stderr().contains("round 1 "));
+    rewrite.signal(Signal::INT);
+    rewrite.signal(Signal::TERM);
+
+    let result = rewrite.end(case).exit(SHORT_REPLICA).json();
+    assert_eq!(result["stopped_by"]["check"], "rewrite-stopped");
+    assert_eq!(result["tables"][0]["outcome"], "unfinished");
+    site.assert_setting_is_restored();
+}
+
 pub(crate) fn false_stored_counts_are_corrected(case: &Case) {
     let site = Site::new(case, SpecialFloats::InEveryBatch);
     site.lab.sql(&["SET CLUSTER SETTING ts.wal.checkpoint_interval = '2s'"]);
@@ -90,6 +114,12 @@ pub(crate) fn false_stored_counts_are_corrected(case: &Case) {
     site.start(&["n3"]);
     write_to_two_partitions(2);
     site.await_short_nodes(&[3]);
+
+    site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
+    site.lab
+        .kwscale(&["rewrite-rows", "--yes"])
+        .exit(SHORT_REPLICA)
+        .says(&["0 rows written", "False stored counts"]);
 
     site.follow_manual("recount.sql").exit(0).says(&[&format!("INSERT {}", 2 * DEVICES)]);
     site.await_flush();
@@ -255,25 +285,19 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the readings that were written meanwhile.
-    fn cure_all_but_special_floats_under_a_writer(&self) -> std::ops::Range<u64> {
-        self.follow_manual("tee rows.txt").exit(0);
-
-        // The writer may hide the few rows that stay missing, so the loop can end either way.
+    fn cure_under_a_writer(&self) -> std::ops::Range<u64> {
         let written = AtomicU64::new(PARTITION);
-        self.while_writing(&written, || self.follow_manual("for round in").says(&["round 32 wrote"]));
-        assert_eq!(compare_replicas(&self.lab).exit, SHORT_REPLICA);
+        self.while_writing(&written, || self.cure());
         PARTITION..written.into_inner()
     }
 
     fn cure(&self) {
-        self.follow_manual("tee rows.txt").exit(0).says(&["They can bring back rows"]);
-        self.run_loop_until_equal();
+        self.lab.kwscale(&["rewrite-rows", "--yes"]).exit(0).says(&["DELETE", "its replicas are equal"]);
+        self.follow_manual("ts_consider_rebalance.enabled = true").exit(0);
+        self.assert_setting_is_restored();
     }
 
-    fn run_loop_until_equal(&self) {
-        self.follow_manual("for round in").exit(0).says(&["equal after"]);
-        self.follow_manual("ts_consider_rebalance.enabled = true").exit(0);
-
+    fn assert_setting_is_restored(&self) {
         let status = self.lab.kwscale(&["status"]).exit(0);
         assert!(!status.stderr.contains(FOLLOWER_READS), "{status}");
     }
