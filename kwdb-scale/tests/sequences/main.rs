@@ -29,6 +29,7 @@
 //! 18. An ending lists our marks and settings, and only a forced one leaves ranges without the guard
 //!     (`endings.rs`).
 //! 19. After all nodes have stopped, the report starts each member, and no node that was given up (`outage.rs`).
+//! 20. A rewrite restores its setting, and calls no table equal while a replica is short (`rewrites.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -72,6 +73,7 @@ mod regressions;
 mod repairs;
 mod rest;
 mod restarts;
+mod rewrites;
 mod rows;
 mod runner;
 mod scene;

@@ -45,6 +45,7 @@ outcomes![
     RestartedInTurn,
     NewNodeRestarted,
     ShortReplicaReported,
+    RowsRewritten,
 ];
 
 /// Returns how often each outcome was reached, including those that never were.

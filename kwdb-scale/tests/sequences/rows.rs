@@ -14,7 +14,7 @@ use crate::probe::{Probe, Tracked};
 /// A loss that is younger may have come after the counts.
 const TIME_TO_NOTICE: SignedDuration = SignedDuration::from_secs(4);
 /// A release without this setting has a rewrite read only the lease holders.
-const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
+pub(crate) const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 const REPLICAS: usize = 3;
 /// Five ranges of three replicas, with the time that a range loses before its replicas are counted singly.
 const COUNTS_IN_A_PASS: u32 = 30;

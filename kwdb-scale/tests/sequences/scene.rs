@@ -73,6 +73,7 @@ impl Scene {
     pub(crate) async fn perform(&mut self, action: Action) -> Checked {
         self.probe.note(format_args!("{action:?}"));
         self.actions.push(action.clone());
+        Box::pin(crate::rewrites::try_rewrite(self)).await?;
 
         match action {
             Action::Turn(operator) => {
