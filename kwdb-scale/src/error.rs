@@ -264,8 +264,8 @@ impl fmt::Display for Error {
             }
             Self::OtherCluster { wanted, found, description } => write!(
                 f,
-                "it is for cluster {wanted}, and {description} leads to cluster {found}; use the \
-                 configuration of its cluster, or make a plan for this one"
+                "it is for cluster {wanted}, and {description} leads to cluster {found}; check the route, and use the \
+                 configuration of its cluster"
             ),
             Self::Consent { plan, wanted } => {
                 write!(

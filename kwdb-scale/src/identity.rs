@@ -162,6 +162,26 @@ impl Cluster {
         newest.map(StoreOwner::Other)
     }
 
+    /// Fails if the configuration has no id, and its newest operation is an unfinished one of another cluster at
+    /// the same addresses. A wrong route is then likelier than a rebuilt cluster.
+    #[doc(hidden)]
+    pub async fn must_not_be_astray(&self) -> Result<(), Error> {
+        // A shared store may be down, and must not delay a recommission.
+        if !self.0.ownership.evidence().may_be_astray() {
+            return Ok(());
+        }
+        let history = self.recent_history().await.unwrap_or_default();
+        let Ok(Some(past)) = history.newest_unfinished() else { return Ok(()) };
+
+        let other = &past.ledger().plan.cluster_id;
+        let message = format!(
+            "the unfinished {} is of cluster {other}, but its addresses now lead to another cluster",
+            past.goal()
+        );
+        let cure = "check the route or VPN, and put the id of the cluster that you mean into [cluster]";
+        Err(Error::refused("journals-shared", &message, cure, vec![Cure::Person(cure.to_owned())]))
+    }
+
     pub(crate) async fn must_be_cluster(&self, wanted: &ClusterId) -> Result<(), Error> {
         self.must_be_same_id(wanted, self.id().await?)
     }

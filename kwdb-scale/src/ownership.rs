@@ -205,6 +205,14 @@ impl Evidence {
         self.has_run_on_our_machines(cluster) && since_our_first.all(|plan| plan.cluster != *cluster)
     }
 
+    /// Returns `true` if only the answer says that the newest journal of our addresses is another cluster's.
+    pub(crate) fn may_be_astray(&self) -> bool {
+        let Some(Summary { cluster, .. }) = self.journals.values().last() else { return false };
+        self.configured_id.is_none()
+            && self.owner(cluster) == Owner::Other
+            && self.has_run_on_our_machines(cluster)
+    }
+
     /// Returns the remaining members of our last operation, which are asked if no configured address answers.
     pub(crate) fn choose_fallback_seeds(&mut self) -> Vec<Address> {
         let Some(own) = self.likely_id().cloned() else { return Vec::new() };

@@ -207,8 +207,8 @@ fn explain_start_error(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, 
             )
         }
         Error::OtherCluster { wanted, found, .. } => format!(
-            "plan {} is for cluster {wanted}, and {} leads to cluster {found}: name the file of the \
-             plan's cluster with --cluster, or make a plan for this one",
+            "plan {} is for cluster {wanted}, and {} leads to cluster {found}: check the route, and name the file of the \
+             plan's cluster with --cluster",
             plan.id,
             global.cluster.display()
         ),

@@ -43,9 +43,9 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     let past = match find_operation_to_resume(&survey, named).await {
         Ok(past) => past,
         Err(missing) => {
-            // The operation may be missing because `[store]` has the name of another cluster. If so, report
-            // that instead.
+            // The operation may be missing because `[store]` or a route leads to another cluster.
             cluster.check_store().await?;
+            cluster.must_not_be_astray().await?;
             return Err(missing);
         }
     };

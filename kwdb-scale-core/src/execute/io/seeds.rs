@@ -58,7 +58,8 @@ impl SeedRules {
         let wanted = self.cluster_id.as_ref().filter(|wanted| **wanted != row.cluster_id)?;
 
         let message = format!(
-            "{}: it belongs to cluster {}, but the configuration has the id {wanted}; correct the address or the id",
+            "{}: it belongs to cluster {}, but the configuration has the id {wanted}; check the route or VPN before you \
+             correct the address or the id",
             answer.gateway, row.cluster_id
         );
         Some(PortError::new(PortErrorKind::Config, message))

@@ -149,7 +149,7 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
 
     let is_host_silent = ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown);
     if expired_views == 0 && is_host_silent && !has_stop_succeeded {
-        ctx.note(format!("the host of {name} does not answer; check the network if this step is slow"));
+        ctx.note(format!("the host of {name} does not answer, or is another machine; check the network if this step is slow"));
     }
     if is_confirmed_down && process == ProcessState::Running && successor.is_none() {
         // The members see the node down, yet something runs. The node is frozen or cut off, or the process is

@@ -107,6 +107,8 @@ impl Cluster {
         first: Observation,
         nodes: &[NodeId],
     ) -> Result<Observation, Error> {
+        self.must_not_be_astray().await?;
+
         let clock = self.ports().clock;
         let policy = self.policy();
         let until = clock.now().checked_add(policy.act_deadline).unwrap_or(Timestamp::MAX);

@@ -19,6 +19,8 @@ enum Astray {
     /// The members' addresses, and so the RPC.
     Network,
     Both,
+    /// The network, without the tunnel to a seed.
+    Seed,
 }
 
 const WRONG_ROUTES: [Astray; 3] = [Astray::Ssh, Astray::Network, Astray::Both];
@@ -80,10 +82,13 @@ impl<'a> Sites<'a> {
         let (ssh, network) = match astray {
             Astray::Nothing => (&self.north, &self.north),
             Astray::Ssh => (&self.south, &self.north),
-            Astray::Network => (&self.north, &self.south),
+            Astray::Network | Astray::Seed => (&self.north, &self.south),
             Astray::Both => (&self.south, &self.south),
         };
-        let text = format!("{}[ssh]\nconfig = {:?}\n", self.configuration, ssh.shared("ssh_config"));
+        let mut text = format!("{}[ssh]\nconfig = {:?}\n", self.configuration, ssh.shared("ssh_config"));
+        if astray == Astray::Seed {
+            text = text.replace(&format!("{NORTH_BASTION}:36257"), "10.77.5.11:26257");
+        }
         fs::write(self.north.shared("cluster.toml"), text).unwrap();
 
         let mut command = beside_operator(network, KWSCALE);
@@ -174,6 +179,9 @@ impl<'a> Sites<'a> {
             );
             self.assert_held_up(&[Astray::Network, Astray::Both], "resume --undo --yes --journal copy");
             self.assert_held_up(&[Astray::Both], "recommission 4 --journal none");
+            for line in ["recommission 4", "resume --yes"] {
+                self.run(Astray::Seed, line).exit(REFUSED).says(&["check the route"]);
+            }
         });
 
         let of_north = self.start(Astray::Nothing, "resume --yes");
