@@ -138,7 +138,8 @@ fn has_moved_store(facts: &HostFacts, node: NodeId) -> bool {
 
 impl Observation {
     /// Says so if a store's log names another cluster. That proves no mistake, because machines are reused.
-    pub(crate) fn describe_foreign_log(&self, facts: &HostFacts) -> Option<String> {
+    #[doc(hidden)]
+    pub fn describe_foreign_log(&self, facts: &HostFacts) -> Option<String> {
         let ours = self.cluster_id.known()?;
         let other = facts.setup.logged_clusters.iter().find(|logged| *logged != ours)?;
         Some(format!(

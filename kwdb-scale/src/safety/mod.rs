@@ -58,6 +58,8 @@ pub enum Untested {
     /// `VACUUM TS DATABASES` may run, because the query for it has failed. [`StopRequest::require_proof`]
     /// makes that a no.
     Vacuum,
+    /// The log in a store names another cluster, which may still need it. The login may lead to another site.
+    OtherCluster,
 }
 
 impl Answer {

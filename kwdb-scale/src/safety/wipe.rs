@@ -103,7 +103,7 @@ impl Cluster {
             let address = node.and_then(|node| node.address.known());
             let host = node.and_then(|node| hosts.host_of(node));
             let Some((address, host)) = address.zip(host) else {
-                *untested = vec![Untested::Directories];
+                note_once(untested, Untested::Directories);
                 answer.evidence.push(format!(
                     "no host is configured for {id}: it is unknown whether a process still uses its data \
                      directories"
@@ -121,6 +121,9 @@ impl Cluster {
             if let Some(mismatch) = Mismatch::find(observation, &facts, address) {
                 answer.objections.push(other_machine_objection(&mismatch));
                 continue;
+            }
+            if observation.describe_foreign_log(&facts).is_some() {
+                note_once(untested, Untested::OtherCluster);
             }
             let is_first_node_of_host = inspected.insert(host);
             if is_first_node_of_host {
@@ -157,6 +160,12 @@ impl Cluster {
             answer = answer.with_process(id, host, process);
         }
         answer
+    }
+}
+
+fn note_once(untested: &mut Vec<Untested>, test: Untested) {
+    if !untested.contains(&test) {
+        untested.push(test);
     }
 }
 

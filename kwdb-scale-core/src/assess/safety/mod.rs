@@ -88,7 +88,8 @@ impl Answer {
         if let Some(foreign) = observation.describe_foreign_log(host) {
             answer
                 .evidence
-                .insert(0, format!("{foreign}; this answer does not say whether that one needs it"));
+                .insert(0, format!("warning: {foreign}, which may still need it; before you wipe or disable anything there, check \
+                     that the login leads to the right site"));
         }
         for (path, why_unknown) in host.exports() {
             let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
