@@ -16,6 +16,9 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::rows::OnProgress;
 
+const WATCHDOGS: &str =
+    "a watchdog such as cron or monit is not seen, and would make the wiped machine join again";
+
 /// # Asking before a wipe
 impl Cluster {
     /// Answers yes if the nodes are removed, the cluster needs nothing on their disks, and their hosts show
@@ -74,6 +77,9 @@ impl Cluster {
             }
 
             self.look_for_fuller_copies(&mut answer, &nodes, &observation, on_progress).await;
+            if answer.is_yes() {
+                answer.evidence.push(WATCHDOGS.to_owned());
+            }
             Ok(Answer::new(answer, untested, observation))
         })
     }

@@ -201,7 +201,11 @@ impl<'a> Sites<'a> {
         // A machine of a retired cluster may be reused.
         self.north
             .root("db4", &format!("echo '[config] clusterID: {SOUTH}' >>/var/lib/kaiwudb/logs/kwbase.log"));
-        self.run(Astray::Nothing, "safe-to-wipe db4 --format json").exit(0).says(&[SOUTH, "other_cluster"]);
+        self.run(Astray::Nothing, "safe-to-wipe db4 --format json").exit(0).says(&[
+            SOUTH,
+            "other_cluster",
+            "watchdog",
+        ]);
         self.run(Astray::Nothing, &format!("plan {change}"))
             .exit(0)
             .says(&[SOUTH, "whose log names another cluster"]);
