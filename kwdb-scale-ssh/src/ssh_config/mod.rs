@@ -406,7 +406,10 @@ impl Settings {
             let program = command.split_whitespace().next().unwrap_or_default();
             return Err(PortError::new(
                 PortErrorKind::Unsupported,
-                format!("'{name}' is reached by a ProxyCommand ('{program} …'): write a ProxyJump instead"),
+                format!(
+                    "'{name}' is reached by a ProxyCommand ('{program} …'): write a ProxyJump instead; \
+                     if it only fetches host keys, write 'ProxyCommand none' for this host, and put them in a file"
+                ),
             ));
         }
 
