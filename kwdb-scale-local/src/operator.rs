@@ -11,12 +11,7 @@ pub fn operator() -> String {
         .or_else(|| user_name_of(uid, &fs::read_to_string("/etc/passwd").unwrap_or_default()))
         .or_else(|| non_blank_variable("USER"))
         .unwrap_or_else(|| format!("user {uid}"));
-    let machine = ["/proc/sys/kernel/hostname", "/etc/hostname"]
-        .iter()
-        .find_map(|file| fs::read_to_string(file).ok())
-        .or_else(|| non_blank_variable("HOSTNAME"))
-        .unwrap_or_else(|| "unknown".to_owned());
-    format!("{}@{}", user.trim(), machine.trim())
+    format!("{}@{}", user.trim(), rustix::system::uname().nodename().to_string_lossy())
 }
 
 fn non_blank_variable(name: &str) -> Option<String> {

@@ -20,8 +20,8 @@
 //! * [`Stopped`] says why an operation has ended early, and [`Unfinished`] resumes or undoes it.
 //! * [`Hooks`] tell your load balancer when a node comes or goes.
 //!
-//! The crate needs Linux and a tokio runtime, and manages hosts that run Linux. It is not on crates.io, so
-//! depend on a clone of the repository:
+//! The crate needs a tokio runtime, is tested only on Linux, and manages hosts that run Linux. It is not on
+//! crates.io, so depend on a clone of the repository:
 //!
 //! ```toml
 //! [dependencies]

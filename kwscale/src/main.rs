@@ -5,7 +5,7 @@
 mod cli;
 mod commands;
 mod failure;
-#[cfg(feature = "lab")]
+#[cfg(all(feature = "lab", target_os = "linux"))]
 mod lab;
 mod open;
 #[cfg(test)]
@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     // Simulated nodes run this same executable. In such a process, this call does not return.
-    #[cfg(feature = "lab")]
+    #[cfg(all(feature = "lab", target_os = "linux"))]
     kwdb_scale_sim::process::hook();
     run::main()
 }

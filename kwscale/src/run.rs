@@ -77,9 +77,9 @@ fn report_failure(ui: &Ui, command: &Command, failure: &Failure) {
 async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
     let global = &cli.global;
     match &cli.command {
-        #[cfg(feature = "lab")]
+        #[cfg(all(feature = "lab", target_os = "linux"))]
         Command::Lab(command) => commands::lab::dispatch(ui, command).await,
-        #[cfg(feature = "bench")]
+        #[cfg(all(feature = "bench", target_os = "linux"))]
         Command::Bench(command) => commands::bench::run(ui, command).await,
 
         Command::Status { deploy, rows, from, to, journal } => {

@@ -7,7 +7,6 @@ use jiff::Timestamp;
 use kwdb_scale_core::topology::{Address, ClusterId, Locality, NodeId, StartMode, StoreId};
 
 use super::cluster::{Cluster, Event};
-#[cfg(target_os = "linux")]
 use super::config::Security;
 use super::state::{Disk, Liveness, Member, Process, Store};
 use super::time::{MILLISECOND, nanos};
@@ -199,7 +198,6 @@ impl Cluster {
     }
 
     /// Sends SIGHUP, which makes a node reload its certificates.
-    #[cfg(target_os = "linux")]
     pub(crate) fn reload_certificates(&mut self, address: &Address, security: Security) {
         let process = self.running_process(address).and_then(|process| self.processes.get_mut(process));
         if let Some(process) = process {

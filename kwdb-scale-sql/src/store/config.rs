@@ -14,9 +14,13 @@ use super::PostgresStore;
 use super::database::Database;
 use super::login::Password;
 
-/// The files in which Linux distributions keep the trusted CAs.
-const SYSTEM_CAS: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+/// The files in which Linux distributions and macOS keep the trusted CAs.
+const SYSTEM_CAS: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
 
 /// Builds a [`PostgresStore`]. Start with [`PostgresStore::builder`].
 #[derive(Clone, Debug)]

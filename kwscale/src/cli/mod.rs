@@ -1,11 +1,11 @@
 //! The command line of `kwscale`.
 
-#[cfg(feature = "bench")]
+#[cfg(all(feature = "bench", target_os = "linux"))]
 mod bench;
 mod help;
 mod hint;
 mod init;
-#[cfg(feature = "lab")]
+#[cfg(all(feature = "lab", target_os = "linux"))]
 mod lab;
 mod operation;
 mod request;
@@ -20,10 +20,10 @@ use jiff::{SignedDuration, Timestamp};
 use crate::terminal::Format;
 use request::wait;
 
-#[cfg(feature = "bench")]
+#[cfg(all(feature = "bench", target_os = "linux"))]
 pub(crate) use bench::{BenchArgs, BenchCommand};
 pub(crate) use init::{CompletionsArgs, InitArgs};
-#[cfg(feature = "lab")]
+#[cfg(all(feature = "lab", target_os = "linux"))]
 pub(crate) use lab::{HostsArg, LabAdd, LabCommand, LabNode, LabRun, LoginArg, MethodArg, UpArgs};
 pub(crate) use operation::{EventsArg, HistoryArgs, PauseArgs, RunArgs, WatchArgs};
 pub(crate) use request::{
@@ -177,11 +177,11 @@ pub(crate) enum Command {
     /// Run a script or a command on every host, or copy a file to them.
     Exec(ExecArgs),
     /// Create and manage local clusters for practice and tests.
-    #[cfg(feature = "lab")]
+    #[cfg(all(feature = "lab", target_os = "linux"))]
     #[command(subcommand)]
     Lab(LabCommand),
     /// Compare the speed of kwscale with that of KWDB's documented commands, on a temporary real cluster.
-    #[cfg(feature = "bench")]
+    #[cfg(all(feature = "bench", target_os = "linux"))]
     #[command(subcommand)]
     Bench(BenchCommand),
     /// Print a completion script for a shell.

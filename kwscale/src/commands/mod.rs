@@ -1,14 +1,14 @@
 //! The implementations of the subcommands.
 
 pub(crate) mod apply;
-#[cfg(feature = "bench")]
+#[cfg(all(feature = "bench", target_os = "linux"))]
 pub(crate) mod bench;
 mod detach;
 pub(crate) mod exec;
 pub(crate) mod history;
 pub(crate) mod hosts;
 pub(crate) mod init;
-#[cfg(feature = "lab")]
+#[cfg(all(feature = "lab", target_os = "linux"))]
 pub(crate) mod lab;
 pub(crate) mod observe;
 mod output_file;

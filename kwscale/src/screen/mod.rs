@@ -1,6 +1,6 @@
 //! What `kwscale` prints. Each file is named by what it shows, and [`crate::terminal`] writes the text.
 
-#[cfg(feature = "bench")]
+#[cfg(all(feature = "bench", target_os = "linux"))]
 pub(crate) mod bench;
 mod change;
 pub(crate) mod deploy_status;
@@ -11,7 +11,7 @@ mod findings;
 pub(crate) mod gone_machines;
 pub(crate) mod history;
 pub(crate) mod hosts;
-#[cfg(feature = "lab")]
+#[cfg(all(feature = "lab", target_os = "linux"))]
 pub(crate) mod lab;
 mod names;
 pub(crate) mod new_configuration;
