@@ -3,7 +3,7 @@
 //! Every transaction is a single statement. A client that freezes therefore never holds a row lock.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind, distance};
@@ -19,6 +19,7 @@ use tokio_postgres::{Config, NoTls, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::login::{LastRejection, Password};
+use super::mutex::locked;
 use super::pool::Pool;
 use crate::connection::{Connection, ROUND_TRIPS_OF_LOGIN};
 use crate::error::{error_chain, find_cause};
@@ -56,11 +57,6 @@ pub(super) struct Database {
     pool: Arc<Pool>,
     /// The time at which the server last failed to answer, unless it has answered since.
     timed_out_at: Mutex<Option<Instant>>,
-}
-
-/// Locks a mutex whose value stays valid after a panic.
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Repeats `attempt` while the server is down, for up to 30 s.

@@ -16,7 +16,8 @@ use tokio::time::{Instant, timeout};
 use tokio_postgres::types::Type;
 
 use super::PostgresStore;
-use super::database::{RETRY, locked, retry_during_outage};
+use super::database::{RETRY, retry_during_outage};
+use super::mutex::locked;
 
 const LEASE: Duration = Duration::from_secs(20);
 const RENEW_EVERY: Duration = Duration::from_secs(4);

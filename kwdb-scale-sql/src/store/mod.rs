@@ -6,6 +6,7 @@ mod encoding;
 mod journals;
 mod lease;
 mod login;
+mod mutex;
 mod pool;
 mod progress;
 

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::database::locked;
+use super::mutex::locked;
 use crate::connection::Connection;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
