@@ -327,15 +327,17 @@ impl Driver {
     /// recommission may go to several members, and `unanswered` has those that have not replied.
     async fn act(&mut self, order: &Order) {
         let (result, unanswered) = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
-        if result.as_ref().is_err_and(|error| error.tag::<Advanced>().is_some()) {
-            self.report(Input::Advanced);
-        }
-        let result =
-            result.unwrap_or_else(|error| ActResult::Failed { kind: error.kind(), message: error.chain() });
+        let outcome = match result {
+            Ok(result) => Input::Event(Event::Acted(result)),
+            Err(error) if error.tag::<Advanced>().is_some() => Input::Advanced(error),
+            Err(error) => {
+                Input::Event(Event::Acted(ActResult::Failed { kind: error.kind(), message: error.chain() }))
+            }
+        };
 
         self.report(Input::Unanswered(unanswered));
         self.report(Input::Journal(self.recorder.state()));
-        self.report(Input::Event(Event::Acted(result)));
+        self.report(outcome);
     }
 
     /// Undoes the operations that block this repair. A second call does nothing.

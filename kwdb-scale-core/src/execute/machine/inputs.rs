@@ -34,7 +34,10 @@ impl Machine {
             Input::Event(Event::Acted(result)) => self.accept_outcome(result),
             Input::Compared(comparison) => self.transition(at).finish_comparison(comparison),
             Input::Unanswered(members) => self.state.late_calls.expect(Call::Recommission, members),
-            Input::Advanced => self.state.timers.note_advance(),
+            Input::Advanced(error) => {
+                self.ledger_before_action = None;
+                self.transition(at).finish_part_of_action(&error);
+            }
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
             Input::MadeWay(report) => self.begin_repair(at, report),
 

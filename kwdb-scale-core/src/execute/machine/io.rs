@@ -22,8 +22,8 @@ pub(in crate::execute) enum Input {
     Compared(Comparison),
     /// The guard's recommission was also sent to these members, which have not answered.
     Unanswered(Vec<NodeId>),
-    /// The action whose failure follows has done a part of its work for good.
-    Advanced,
+    /// The action has failed, but has done a part of its work for good.
+    Advanced(PortError),
     /// The caller asks for a pause at this time.
     Pause(Timestamp),
     Shutdown,

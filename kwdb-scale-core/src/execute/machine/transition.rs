@@ -29,7 +29,7 @@ use crate::execute::steps::waits::limits;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
-use crate::ports::PortErrorKind;
+use crate::ports::{PortError, PortErrorKind};
 use crate::rows::Query;
 use crate::topology::NodeId;
 use crate::util::time::later;
@@ -493,14 +493,23 @@ impl Transition<'_> {
     }
 
     fn finish_action(&mut self, result: ActResult) {
-        let state = &mut *self.state;
-        state.timers.end_action(self.at);
-        state.work.forget_stale_facts();
-
         if let ActResult::Failed { kind, message } = &result {
             self.note_failure(*kind, message);
         }
+        self.record_outcome(result);
+    }
 
+    /// The step repeats the action, and its earlier failures no longer count.
+    pub(super) fn finish_part_of_action(&mut self, error: &PortError) {
+        let message = error.chain();
+        self.state.timers.turn_to_next_action();
+        self.note(format!("the copy goes on; {message}"));
+        self.record_outcome(ActResult::Failed { kind: error.kind(), message });
+    }
+
+    fn record_outcome(&mut self, result: ActResult) {
+        self.state.timers.end_action(self.at);
+        self.state.work.forget_stale_facts();
         self.record(Record::Outcome { step: self.state.ledger.cursor, result });
         self.poll();
     }
@@ -508,10 +517,6 @@ impl Transition<'_> {
     /// Counts a failed action. After a transient error or a recommission, also tells the caller, and avoids
     /// that gateway for a while.
     fn note_failure(&mut self, kind: PortErrorKind, message: &str) {
-        if self.state.timers.take_advance() {
-            return self.note(format!("the copy goes on; {message}"));
-        }
-
         let state = &mut *self.state;
         let via = state.timers.note_failure(self.at);
 

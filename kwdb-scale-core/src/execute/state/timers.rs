@@ -13,7 +13,6 @@ pub(in crate::execute) struct Timers {
     has_awaited_late_call: bool,
     acted_at: Option<Timestamp>,
     acted_via: Option<Gateway>,
-    has_advanced: bool,
     failures: u32,
     failing_since: Option<Timestamp>,
 }
@@ -78,15 +77,6 @@ impl Timers {
         self.failures += 1;
         self.failing_since.get_or_insert(at);
         self.acted_via.clone()
-    }
-
-    pub(in crate::execute) fn note_advance(&mut self) {
-        self.turn_to_next_action();
-        self.has_advanced = true;
-    }
-
-    pub(in crate::execute) fn take_advance(&mut self) -> bool {
-        std::mem::take(&mut self.has_advanced)
     }
 
     pub(in crate::execute) fn failures(&self) -> u32 {
