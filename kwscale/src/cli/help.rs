@@ -24,6 +24,8 @@ const EXAMPLES: &[&str] = &[
     "resume --undo",
     "history 1",
     "recommission n4",
+    "rewrite-rows",
+    "rewrite-rows --from 2027-01-02T03:00Z --yes",
     "show plan.json",
     "ok-to-stop n2 --wait 10m --require-proof",
     "safe-to-wipe n4",

@@ -75,7 +75,7 @@ pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
 
 fn assert_has_awkward_rows(source: &Cells) {
     let has = |row, column, value: &str| source[&(row, column)].as_deref() == Some(value);
-    assert!(has(ROW_WITH_NEGATIVE_INFINITY, "f8", &bits(f64::NEG_INFINITY)));
+    assert!(has(ROW_WITH_NEGATIVE_INFINITY, "f4", &bits(f64::NEG_INFINITY)));
     for (float, bytes) in [(-0.0, ""), (f64::INFINITY, "00"), (0.0, "")] {
         assert!(
             (0..ROWS).any(|row| has(row, "f8", &bits(float)) && has(row, "b", bytes)),
@@ -101,9 +101,9 @@ fn insert_rows() -> Vec<String> {
     let mut random = Random::new(SEED);
     let names = Vec::from_iter(all_columns().map(|(name, _)| name)).join(", ");
 
-    // KWDB garbles whatever follows `-Inf`.
+    // KWDB has no literal for negative infinity, but lets a `FLOAT4` overflow.
     let mut inserts = vec![format!(
-        "INSERT INTO plant.bits (ts, id, f8) VALUES (1760000000000000000, {ROW_WITH_NEGATIVE_INFINITY}, -Inf)"
+        "INSERT INTO plant.bits (ts, id, f4) VALUES (1760000000000000000, {ROW_WITH_NEGATIVE_INFINITY}, -1e300)"
     )];
     for row in 0..ROWS {
         let nanoseconds = 1_760_000_000_000_000_000 + random.below(10_000_000_000_000);
