@@ -18,7 +18,7 @@ use super::netns::{
 };
 use super::{Hosts, Lab, LabError, LabHost, LabOptions, io_error, last_lines, netns, open_for_append, proc};
 use crate::certs;
-use crate::process::lab::{Hub, LabAddress, SOCKET};
+use crate::process::lab::{Hub, SOCKET};
 use crate::process::wire::{Control, ControlReply};
 use crate::standin::Standin;
 
@@ -401,10 +401,7 @@ impl Lab {
         }
 
         let control = Control::Freeze { address: self.host(name)?.address.to_string(), frozen };
-        let reply = LabAddress::read(&self.info.dir)
-            .and_then(|lab| lab.control(&control))
-            .map_err(io_error("lab"))?;
-        match reply {
+        match self.control(&control)? {
             ControlReply::Failed(words) => {
                 Err(LabError::Command { command: format!("cutting {name}"), end: "failed".to_owned(), words })
             }

@@ -56,6 +56,7 @@
 //! # Ok(()) }
 //! ```
 
+mod control;
 mod flags;
 mod hosts;
 mod info;

@@ -8,6 +8,7 @@ use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::{Locality, NodeId, StoreId};
 
 use super::cluster::{Cluster, Event};
+use super::gate::Gate;
 use super::pool::StoreStatus;
 use super::state::{ROUTINE_PRIORITY, Range, Store};
 use super::time::nanos;
@@ -178,6 +179,7 @@ impl Cluster {
                 self.drop_learner(range, learner);
                 self.enqueue(range, holder, ROUTINE_PRIORITY);
             }
+            Action::Remove(_) | Action::RemoveExtra if !self.may_pass(Gate::Shrink) => {}
             Action::Remove(old) => self.remove_or_hand_over(range, holder, old),
             Action::RemoveExtra => {
                 if let Some(old) = self.pick_surplus_replica(range, holder) {
@@ -210,6 +212,9 @@ impl Cluster {
             return Processed::NothingCopied;
         }
 
+        if !self.may_copy(None, to) {
+            return Processed::NothingCopied;
+        }
         self.begin_change(range, to, Some(from), initiator.waiting_queue(holder));
         Processed::CopyStarted
     }
@@ -299,6 +304,9 @@ impl Cluster {
         }
 
         if let Some(target) = self.pick_target(range, old) {
+            if !self.may_copy(old, target) {
+                return Processed::NothingCopied;
+            }
             self.begin_change(range, target, old, initiator.waiting_queue(holder));
             return Processed::CopyStarted;
         }

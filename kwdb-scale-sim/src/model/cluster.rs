@@ -9,6 +9,7 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId, StartMode, StoreId};
 
 use super::config::Config;
+use super::gate::Hold;
 use super::network::Network;
 use super::settings::ParsedSettings;
 use super::state::{Disk, Gossiped, Member, Process, Range, Store, Table};
@@ -101,6 +102,7 @@ pub struct Cluster {
     /// Number of nodes that are not marked as decommissioning, including dead ones.
     pub(crate) unmarked_nodes: usize,
     pub(crate) replicas_added: u64,
+    pub(crate) hold: Option<Hold>,
     pub(crate) bytes_abandoned: u64,
     /// See [`take_weakened_ranges`](Self::take_weakened_ranges).
     pub(crate) weakened: BTreeMap<RangeId, Vec<NodeId>>,
@@ -148,6 +150,7 @@ impl Cluster {
             attributes: BTreeMap::new(),
             unmarked_nodes: 0,
             replicas_added: 0,
+            hold: None,
             bytes_abandoned: 0,
             weakened: BTreeMap::new(),
             abandoned: Default::default(),
@@ -314,6 +317,10 @@ impl Cluster {
     }
 
     fn handle(&mut self, event: Event) {
+        if !self.may_handle(&event) {
+            return self.events.push(self.now + nanos(Duration::from_secs(1)), event);
+        }
+
         match event {
             Event::Join { process } => self.try_join(process),
             Event::Heartbeat { process } => self.heartbeat(process),

@@ -6,6 +6,7 @@ use kwdb_scale_core::ports::DecommissionStatus;
 use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
 use super::cluster::{Cluster, Event};
+use super::gate::Gate;
 use super::time::{MILLISECOND, nanos};
 use super::types::{MarkChange, Phase, RpcError};
 
@@ -62,6 +63,9 @@ impl Cluster {
         via: &Address,
         nodes: &[NodeId],
     ) -> Result<Vec<DecommissionStatus>, RpcError> {
+        if !self.may_pass(Gate::Mark) {
+            return Err(RpcError::Hang);
+        }
         self.change_marks(via, nodes, MarkChange::Decommission)
     }
 
@@ -98,6 +102,9 @@ impl Cluster {
     /// Fails if the node is down, waits for `init`, or has no quorum.
     pub fn refuse_clients(&mut self, address: &Address) -> Result<(), RpcError> {
         let process = self.serving_process(address)?;
+        if !self.may_pass(Gate::Drain) {
+            return Err(RpcError::Hang);
+        }
         self.start_refusing_clients(process);
         Ok(())
     }

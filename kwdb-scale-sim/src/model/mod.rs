@@ -43,6 +43,7 @@ mod config;
 mod configure;
 mod enqueue;
 mod flags;
+mod gate;
 mod idle;
 mod lifecycle;
 mod links;
@@ -70,6 +71,9 @@ pub use cluster::Cluster;
 pub(crate) use cluster::uuid;
 pub use config::{Config, Security, Timings};
 pub use enqueue::{Enqueue, EnqueueRun};
+#[doc(hidden)]
+pub use gate::Gate;
+pub(crate) use gate::Hold;
 pub use membership::MembershipStatus;
 pub use network::Link;
 pub(crate) use settings::parse_duration;

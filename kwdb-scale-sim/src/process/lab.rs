@@ -450,6 +450,13 @@ impl Lab {
                     ControlReply::Failed(format!("no node runs at {address}"))
                 }
             }
+            Control::Hold(hold) => {
+                self.hub.cluster().hold = hold;
+                ControlReply::Done
+            }
+            Control::IsHeld => {
+                ControlReply::IsHeld(self.hub.cluster().hold.is_some_and(|hold| hold.is_reached))
+            }
             Control::Down => {
                 self.down.notify_one();
                 ControlReply::Done

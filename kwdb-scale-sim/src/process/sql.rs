@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::hub::{NodeServer, User};
 use super::statement::{Statement, Value};
-use crate::model::{Cluster, QueryError, SqlRefusal, TableSpec};
+use crate::model::{Cluster, Gate, QueryError, SqlRefusal, TableSpec};
 use crate::pgwire::wire::{Reply, SqlError};
 use crate::pgwire::{Handler, Phase, VERSION};
 
@@ -101,6 +101,9 @@ impl NodeServer {
             let message = format!("the simulator does not know this statement: {sql}");
             return Answered::Now(Err(SqlError::new("42601", message)));
         };
+        if matches!(statement, Statement::Rewrite { .. }) && !self.hub().cluster().may_pass(Gate::Rewrite) {
+            return Answered::Hang;
+        }
         // Every statement needs a quorum. Test for that with the cheapest query.
         match self.query_model(&Query::Cluster) {
             Err(QueryError::Hang) => Answered::Hang,

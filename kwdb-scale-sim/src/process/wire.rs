@@ -4,6 +4,8 @@
 //! A node keeps one connection to the lab open, and counts as dead when it breaks. For every client that it
 //! accepts, it opens another connection to carry that client's bytes.
 
+use crate::model::Hold;
+
 use std::io;
 
 use serde::de::DeserializeOwned;
@@ -109,6 +111,9 @@ pub(crate) enum Control {
         address: String,
         frozen: bool,
     },
+    /// Replaces the model's hold.
+    Hold(Option<Hold>),
+    IsHeld,
     /// Stops the lab, and with it every node.
     Down,
 }
@@ -117,6 +122,7 @@ pub(crate) enum Control {
 pub(crate) enum ControlReply {
     Done,
     Replicated(bool),
+    IsHeld(bool),
     Failed(String),
 }
 
