@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, TestLab, USAGE, with_host_line};
+use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, TestLab, USAGE, copy_from, with_host_line};
 
 const SPEED: u32 = 40;
 const DEAD_SEED: &str = "127.0.0.1:1";
@@ -24,7 +24,6 @@ fn without_hosts(text: &str) -> &str {
 pub(crate) fn finds_a_member_although_the_seeds_are_gone(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "10"]);
     lab.set_control("rpc");
-    lab.delay_the_stop_of_empty_nodes();
 
     unusable_seeds_are_named_and_skipped(&lab);
     resume_finds_a_member_in_the_journal(case, &lab);
@@ -59,11 +58,13 @@ fn resume_finds_a_member_in_the_journal(case: &Case, lab: &TestLab<'_>) {
     for (resume, class) in [(&["resume", "--undo", "--yes"][..], "member"), (&["resume", "--yes"], "removed")]
     {
         let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
-        let running = lab.start(&["apply", &plan, "--yes"]);
-        case.until("the node is marked", 60, || running.stderr().contains(STEP_THAT_EMPTIES_THE_NODE));
+        let running = lab.start_until(&["apply", &plan, "--yes"], STEP_THAT_EMPTIES_THE_NODE, copy_from(4));
         running.signal(Signal::KILL);
         running.end(case);
 
+        if class == "removed" {
+            lab.release();
+        }
         lab.kwscale_with(&bare, resume).exit(0);
         assert_eq!(lab.status().class(4), class);
     }

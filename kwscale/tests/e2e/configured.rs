@@ -100,7 +100,7 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
 
     // Remove a dead node, after adding one so that three remain.
     lab.change(&["scale-out", &add_host(&lab), "--no-await-balance"]);
-    lab.wait_until_members_know_all_stores(SPEED);
+    lab.wait_until_members_know_all_stores();
     lab.lab_command("kill", &["n2"]);
     case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
 

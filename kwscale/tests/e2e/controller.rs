@@ -30,7 +30,7 @@ pub(crate) fn keeps_the_desired_members_although_one_of_two_instances_is_killed(
     }
     // Only real nodes store rows. On those, clients write throughout, and no row may be missing at the end.
     let clients = case.real.is_some().then(|| Clients::start(&lab));
-    lab.wait_until_members_know_all_stores(SPEED);
+    lab.wait_until_members_know_all_stores();
 
     // Two instances of the service share a lock and their journals in PostgreSQL.
     fs::write(lab.inside("password"), PASSWORD).unwrap();
@@ -102,7 +102,7 @@ fn assert_n3_is_fenced_and_replaced_after(case: &Case, disable_n3: impl Fn(&Test
 
     let lab = case.lab(3, FENCING_SPEED, &["--ranges", "5", "--hosts", "netns"]);
     let clients = case.real.is_some().then(|| Clients::start(&lab));
-    lab.wait_until_members_know_all_stores(FENCING_SPEED);
+    lab.wait_until_members_know_all_stores();
 
     set_desired_members(&lab, "n1 n2 n3");
     let mut instance = start_instance(case, &lab.cluster_file());

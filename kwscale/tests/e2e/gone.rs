@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, REFUSED, TestLab, USAGE};
+use crate::support::{Case, Gate, REFUSED, TestLab, USAGE};
 
 const SPEED: u32 = 20;
 
@@ -12,7 +12,7 @@ const SPEED: u32 = 20;
 fn settled_lab_of_four_nodes<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     let lab = case.lab(4, SPEED, more);
     lab.sql(&["SET CLUSTER SETTING server.time_until_store_dead = '2m'"]);
-    lab.wait_until_members_know_all_stores(SPEED);
+    lab.wait_until_members_know_all_stores();
     lab
 }
 
@@ -135,14 +135,12 @@ pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
     assert_working_suggestions(case, &lab, &["scale-in", "n4"], only_the_removal);
 
     let plan = lab.plan(&["scale-in", "4", "--gone"]);
-    let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("the decommission of node 4 begins", 60, || {
-        running.assert_running();
-        running.stderr().contains("mark node 4, to be removed as dead")
-    });
+    let running =
+        lab.start_until(&["apply", &plan, "--yes"], "mark node 4, to be removed as dead", Gate::Mark);
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
 
+    lab.release();
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["never start node 4 again"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3], "removed"));

@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::netns;
-use crate::support::{Case, TestLab, search_path};
+use crate::support::{Case, TestLab, copy_from, search_path};
 
 const GUIDE: &str = include_str!("../../../docs/secure-cluster-tutorial.md");
 const EXIT_COMMENT: &str = "# exit ";
@@ -119,12 +119,14 @@ impl<'a> Reader<'a> {
     }
 
     fn kill_at_step_2(&self, line: &str) {
+        self.place.hold(copy_from(4));
         let mut shell = self.shell(&line.replacen(KILL_PREFIX, "exec ", 1));
         let running = self.case.start_command(&mut shell, line.to_owned());
         self.case.until("the node is being emptied", 60, || running.stderr().contains("\n[2/4] "));
 
         running.signal(Signal::KILL);
         assert_eq!(running.end(self.case).code, None, "`{line}` exited before the kill");
+        self.place.release();
     }
 
     fn shell(&self, line: &str) -> Command {

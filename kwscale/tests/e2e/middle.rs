@@ -6,23 +6,18 @@ use std::time::Duration;
 
 use kwdb_scale::{Change, Cluster};
 use kwdb_scale_core::execute::StopReason;
-use kwdb_scale_core::rows::{Query, Rows};
 use rustix::process::Signal;
 
-use crate::support::{Case, NEEDS_PERSON, REFUSED, Running, STOPPED, TestLab, USAGE, run};
+use crate::support::{
+    Case, NEEDS_PERSON, REFUSED, REPLICAS_LEFT, Running, STOPPED, TestLab, USAGE, copy_from, run,
+};
 
-/// Slow enough for the test to interfere while replicas move.
-const SPEED: u32 = 10;
 const RANGES: &[&str] = &["--ranges", "40"];
 
 /// Starts the scale-in of node 5, and returns while the node is decommissioning and still holds replicas.
-fn start_emptying_n5(case: &Case, lab: &TestLab<'_>) -> Running {
+fn start_emptying_n5(lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["scale-in", "5"]);
-    let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("replicas move", 60, || {
-        running.assert_running();
-        running.stderr().contains("replicas left")
-    });
+    let running = lab.start_until(&["apply", &plan, "--yes"], REPLICAS_LEFT, copy_from(5));
 
     let status = lab.status();
     assert!(status.is_decommissioning(5) && status.class(5) == "leaving", "node 5 is {}", status.class(5));
@@ -71,8 +66,8 @@ fn assert_scaled_in(lab: &TestLab<'_>) {
 
 /// Ctrl-C stops `kwscale`, but leaves node 5 marked as decommissioning.
 pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
-    let lab = case.lab(5, SPEED, RANGES);
-    let running = start_emptying_n5(case, &lab);
+    let lab = case.gated_lab(5, RANGES);
+    let running = start_emptying_n5(&lab);
 
     running.signal(Signal::INT);
     let out = running.end(case).exit(STOPPED).says(&["kwscale resume", "kwscale recommission", "marked"]);
@@ -80,7 +75,8 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     assert!(lab.status().is_decommissioning(5), "the node must stay marked");
     lab.kwscale(&["status"]).exit(0).says(&["on request, without an undo", "continue with kwscale resume"]);
 
-    another_scale_in_is_refused_unless_n5_is_already_empty(&lab);
+    lab.kwscale(&["plan", "scale-in", "4"]).exit(REFUSED).says(&["[none-leaving]"]);
+    lab.release();
 
     // Without a terminal, `resume` needs `--yes`.
     lab.kwscale(&["resume"]).exit(USAGE).says(&["--yes"]);
@@ -89,17 +85,9 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
 }
 
-fn another_scale_in_is_refused_unless_n5_is_already_empty(lab: &TestLab<'_>) {
-    // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
-    let other = lab.kwscale(&["plan", "scale-in", "4"]);
-    let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
-    let is_refused = other.code == Some(REFUSED) && other.stdout.contains("[none-leaving]");
-    assert!(is_empty || is_refused, "{}", other.stdout);
-}
-
 /// After a second Ctrl-C, nothing guards the decommission against the failure of a member.
 pub(crate) fn second_ctrl_c_exits_with_a_warning_and_the_resume_command(case: &Case) {
-    let lab = case.lab(5, SPEED, RANGES);
+    let lab = case.gated_lab(5, RANGES);
 
     // `kwbase node decommission` now creates the file `begun`, and waits until that is removed. Then it marks
     // the node as decommissioning, and creates the file `over`.
@@ -124,10 +112,10 @@ pub(crate) fn second_ctrl_c_exits_with_a_warning_and_the_resume_command(case: &C
 }
 
 pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
-    let lab = case.lab(5, SPEED, RANGES);
+    let lab = case.gated_lab(5, RANGES);
 
     // Someone else recommissions the node while the operation runs.
-    let running = start_emptying_n5(case, &lab);
+    let running = start_emptying_n5(&lab);
     let address = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
     let host_flag = format!("--host={address}");
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host_flag]).exit(0);
@@ -149,10 +137,7 @@ fn operation_ends_and_n5_is_a_member_again(case: &Case, lab: &TestLab<'_>, runni
 }
 
 fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>) {
-    let running = start_emptying_n5(case, lab);
-
-    // On a slow machine, the operation would otherwise stop the node before these commands have ended.
-    running.signal(Signal::STOP);
+    let running = start_emptying_n5(lab);
 
     // While the operation runs, `recommission` and another `apply` are refused.
     lab.kwscale(&["recommission", "5"]).exit(REFUSED).says(&["another operation"]);
@@ -161,7 +146,6 @@ fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
 
     running.signal(Signal::TERM);
-    running.signal(Signal::CONT);
     running.end(case).exit(STOPPED).says(&["kwscale recommission"]);
     lab.kwscale(&["recommission", "5"]).exit(0);
     let status = lab.status();
@@ -175,7 +159,7 @@ fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>
 
 /// Someone else recommissions the node after a stop. `resume` must not decommission it again.
 fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_flag: &str) {
-    let running = start_emptying_n5(case, lab);
+    let running = start_emptying_n5(lab);
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED);
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", host_flag]).exit(0);
@@ -187,6 +171,7 @@ fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_f
 }
 
 fn newer_operation_supersedes_the_stopped_one(lab: &TestLab<'_>) {
+    lab.release();
     // Use a different plan, or the stopped operation would count as finished.
     lab.change(&["scale-in", "5", "--pace", "full"]);
     let out = lab
@@ -206,11 +191,12 @@ fn removed_node_cannot_be_recommissioned(lab: &TestLab<'_>) {
 }
 
 pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
-    let lab = case.lab(5, SPEED, RANGES);
-    let running = start_emptying_n5(case, &lab);
+    let lab = case.gated_lab(5, RANGES);
+    let running = start_emptying_n5(&lab);
 
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
+    lab.release();
     lab.kwscale(&["resume", "--yes", "--format", "json"]).exit(0);
     assert_scaled_in(&lab);
 
@@ -242,7 +228,7 @@ fn write_older_interrupted_journal(lab: &TestLab<'_>) -> String {
 /// `kwscale` is killed while its `kwbase node decommission` keeps running. The undo must wait for that
 /// command.
 pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case) {
-    let lab = case.lab(4, SPEED, RANGES);
+    let lab = case.gated_lab(4, RANGES);
 
     // `kwbase node decommission` now creates the file `begun`, and waits until that is removed. Then it marks
     // the node as decommissioning, and creates the file `over`.
@@ -269,12 +255,11 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
 }
 
 pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
-    let lab = case.lab(5, SPEED, RANGES);
-    let mut running = start_emptying_n5(case, &lab);
+    let speed = 20;
+    let lab = case.lab(5, speed, RANGES);
+    let mut running = start_emptying_n5(&lab);
 
-    lab.lab_command("kill", &["n2"]);
-    // The operation waits, and does not stop the leaving node.
-    running.await_held_up_by_node(case, 2);
+    lab.kill_member_during(&mut running, 2);
     assert_ne!(lab.status().class(5), "removed");
 
     if case.real.is_some() {
@@ -292,10 +277,11 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
 }
 
 pub(crate) fn scale_in_finishes_if_the_leaving_node_is_killed(case: &Case) {
-    let lab = case.lab(5, SPEED, RANGES);
-    let running = start_emptying_n5(case, &lab);
+    let lab = case.gated_lab(5, RANGES);
+    let running = start_emptying_n5(&lab);
 
     lab.lab_command("kill", &["n5"]);
+    lab.release();
 
     // Its replicas are rebuilt from other nodes, so the scale-in still succeeds.
     running.end(case).exit(0).says(&["removed"]);
@@ -304,7 +290,7 @@ pub(crate) fn scale_in_finishes_if_the_leaving_node_is_killed(case: &Case) {
 
 pub(crate) fn close_and_one_stop_wait_until_the_ranges_have_shrunk(case: &Case) {
     const PATIENCE: Duration = Duration::from_secs(600);
-    let lab = case.lab(5, SPEED, RANGES);
+    let lab = case.gated_lab(5, RANGES);
     // Without the admin RPC, ranges drop their replicas at KWDB's own, slow pace.
     lab.set_control("command-line");
 
@@ -315,7 +301,7 @@ pub(crate) fn close_and_one_stop_wait_until_the_ranges_have_shrunk(case: &Case) 
         while !lab.status().is_decommissioning(5) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert!(count_ranges_with_five_voters(&lab).await > 0, "there is nothing to wait for");
+        assert!(lab.count_ranges_with_five_voters() > 0, "there is nothing to wait for");
 
         let stop = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -324,15 +310,7 @@ pub(crate) fn close_and_one_stop_wait_until_the_ranges_have_shrunk(case: &Case) 
         let (_, end) = tokio::join!(cluster.close(), stop);
 
         assert_eq!(end.unwrap_err().reason(), Some(StopReason::Cancelled));
-        assert_eq!(count_ranges_with_five_voters(&lab).await, 0);
+        assert_eq!(lab.count_ranges_with_five_voters(), 0);
     };
     run(async { tokio::time::timeout(2 * PATIENCE, scene).await.unwrap() });
-}
-
-/// A range that only moves a replica has four voters for a moment.
-async fn count_ranges_with_five_voters(lab: &TestLab<'_>) -> usize {
-    let facts = Cluster::open(lab.cluster_file()).await.unwrap().ports().facts;
-    let answer = facts.fetch(&lab.listen_addr("n1").as_str().into(), &Query::Ranges).await.unwrap();
-    let Rows::Ranges(ranges) = answer.rows else { unreachable!() };
-    ranges.iter().filter(|range| range.replicas.len() >= 5).count()
 }

@@ -11,7 +11,7 @@ use kwdb_scale::{ClusterBuilder, HostName, async_trait};
 use tokio::time::{Instant, sleep_until};
 
 use crate::postgres::Postgres;
-use crate::support::{Case, Out, REFUSED, STOPPED, TestLab, USAGE};
+use crate::support::{Case, Out, REFUSED, STOPPED, TestLab, USAGE, copy_from};
 
 /// A lab of four members and the spare n5, with one file that has its id and one that has not.
 struct Site<'a> {
@@ -123,11 +123,10 @@ pub(crate) fn repair_runs_once_the_other_site_is_paused(case: &Case) {
     south.switch_off(&["n4"]);
     let repair = south.plan(&["scale-in", "n4", "--gone"]);
 
-    // North's operation must outlast everything that south tries.
-    north.lab.sql(&["SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '1KiB'"]);
+    north.lab.hold(copy_from(2));
     let scale_in = north.plan(&["scale-in", "n2", "--pace", "server"]);
     let running = case.start(&["--cluster", &north.files[0], "apply", &scale_in, "--yes"], &[]);
-    case.until("north has marked n2", 60, || north.lab.status().is_decommissioning(2));
+    north.lab.await_gate();
 
     for file in &south.files {
         let run = |args: &[&str]| south.lab.kwscale_with(file, args);

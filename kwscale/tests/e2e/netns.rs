@@ -14,7 +14,9 @@ use rustix::process::Signal;
 
 use crate::pasted::RESUME_GONE;
 use crate::printed::{commands, form};
-use crate::support::{Case, REFUSED, STOPPED, TestLab, with_host_line};
+use crate::support::{
+    Case, Gate, REFUSED, REPLICAS_LEFT, STOPPED, TestLab, copy_from, copy_to, with_host_line,
+};
 
 const SPEED: u32 = 20;
 const RANGES: &str = "20";
@@ -177,14 +179,14 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
 
     ssh_to_another_nodes_machine_is_refused(&lab);
 
-    let kill_when_printed = ["start a node on n5", "ranges on the new nodes"];
-    apply_with_kills(case, &lab, &["scale-out", "n5"], &kill_when_printed);
+    let moments = [("start a node on n5", Gate::Join), ("ranges on the new nodes", copy_to(5))];
+    apply_with_kills(case, &lab, &["scale-out", "n5"], &moments);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 5], "member"));
     assert!(status.are_ranges_healthy());
 
-    let kill_when_printed = ["mark node 5", "drain node 5", "stop node 5"];
-    apply_with_kills(case, &lab, &["scale-in", "n5", "--drain"], &kill_when_printed);
+    let moments = [("mark node 5", Gate::Mark), ("drain node 5", Gate::Drain), ("stop node 5", Gate::Exit)];
+    apply_with_kills(case, &lab, &["scale-in", "n5", "--drain"], &moments);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.are_ranges_healthy());
@@ -232,30 +234,19 @@ fn disconnected_node_is_dead_and_returns_with_its_id(case: &Case, lab: &TestLab<
     case.until("node 4 is back", 30, || lab.status().class(4) == "member");
 }
 
-/// Applies `change` to its end. Kills and resumes `kwscale` when it prints each of `moments`.
-fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[&str]) {
+/// Applies `change` to its end. Kills and resumes `kwscale` at each of `moments`.
+fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[(&str, Gate)]) {
     let plan = lab.plan(change);
     let mut next = vec!["apply", &plan, "--yes"];
-    let mut last_stderr = String::new();
 
-    for moment in moments {
-        // The previous kill came so late that it already hit this action.
-        if last_stderr.contains(moment) {
-            continue;
-        }
-
-        let mut running = lab.start(&next);
-        case.until(moment, 90, || {
-            running.assert_running();
-            running.stderr().contains(moment)
-        });
+    for (words, gate) in moments {
+        let running = lab.start_until(&next, words, *gate);
         running.signal(Signal::KILL);
-        let killed = running.end(case);
-        assert_eq!(killed.code, None, "kwscale must run until it is killed");
-        last_stderr = killed.stderr;
+        assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
         next = vec!["resume", "--yes"];
     }
 
+    lab.release();
     lab.kwscale(&next).exit(0);
 }
 
@@ -264,10 +255,10 @@ fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[
 fn removal_waits_for_proof_from_the_host(case: &Case, lab: &TestLab<'_>) {
     lab.rewrite(|text| text.replace("stall_after = \"30s\"", "stall_after = \"5s\""));
     let plan = lab.plan(&["scale-in", "n4"]);
-    let running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("node 4 is empty", 90, || running.stderr().contains("confirm that n4"));
+    let running = lab.start_until(&["apply", &plan, "--yes"], "stop node 4", Gate::Drain);
     running.signal(Signal::KILL);
     running.end(case);
+    lab.release();
 
     // Disconnect n4, and give its address to n3. Its port then looks closed, although the node runs.
     lab.lab_command("cut", &["n4"]);
@@ -300,14 +291,14 @@ pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
     }
     let lab = lab_of_four_hosts(case, &[]);
 
-    // `--pace server` leaves the moves to KWDB, which is slow enough to interrupt.
+    // `--pace server` leaves the moves to KWDB, so that real nodes are slow enough to interrupt.
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
-    let running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("node 4 is decommissioning", 60, || running.stderr().contains("is marked"));
+    let running = lab.start_until(&["apply", &plan, "--yes"], REPLICAS_LEFT, copy_from(4));
 
     // The leaving node's machine is lost: it is cut off from the network, and its node dies.
     lab.lab_command("cut", &["n4"]);
     lab.lab_command("kill", &["n4"]);
+    lab.release();
 
     case.until("it says how to go on", 300, || running.stderr().contains("resume it with --gone n4"));
     running.signal(Signal::INT);

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::netns::{
     HOSTS, Node, PLACES, await_processes, can_create_hosts, changed_files, down, lab_of_four_hosts, on,
 };
-use crate::support::{Case, NEEDS_PERSON, REFUSED, TestLab};
+use crate::support::{Case, Gate, NEEDS_PERSON, REFUSED, TestLab};
 
 /// Files that the fake systemd and `deploy.sh` itself write or leave, so they are not leftovers of `kwscale`.
 /// Every run of the script, even for the status, also writes a daily log in [`LOG`].
@@ -159,15 +159,14 @@ fn killed_decommission_is_resumed(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "n5"]);
     kill_during(case, lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
 
-    // Kill `kwscale` just after the unit has stopped. The resume must still disable the unit.
-    let mut running = lab.start(&["resume", "--yes"]);
-    case.until("the unit is stopped", 90, || {
-        running.assert_running();
-        running.stderr().contains("stop node 5")
-            && !on(lab, "n5", &["ps", "-eo", "comm="]).contains(&"kwbase".into())
-    });
+    // Kill `kwscale` while the unit stops. The resume must still disable the unit.
+    let running = lab.start_until(&["resume", "--yes"], "stop node 5", Gate::Exit);
     running.signal(Signal::KILL);
     running.end(case);
+    lab.release();
+    case.until("the unit is stopped", 90, || {
+        !on(lab, "n5", &["ps", "-eo", "comm="]).contains(&"kwbase".into())
+    });
 
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["(node 5) is removed"]);
 }

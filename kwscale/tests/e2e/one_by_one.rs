@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, REFUSED, TestLab, USAGE};
+use crate::support::{Case, REFUSED, TestLab, USAGE, copy_from};
 
 const SPEED: u32 = 20;
 const REPLACE_ALL: &[&str] = &["replace", "n1", "n2", "n3", "--with", "n4", "n5", "n6"];
@@ -17,6 +17,7 @@ pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     mistaken_plans_are_refused(&lab);
 
     let plan = lab.plan(&[REPLACE_ALL, &["--one-by-one"]].concat());
+    lab.hold(copy_from(2));
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("node 2 is marked", 180, || {
         running.assert_running();
@@ -25,6 +26,7 @@ pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None, "kwscale must run until it is killed");
 
+    lab.release();
     lab.kwscale(&["resume", "--yes"]).exit(0);
 
     let status = lab.status();

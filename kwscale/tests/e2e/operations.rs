@@ -8,10 +8,7 @@ use kwdb_scale_core::execute::journal::{decode, encode};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Case, KWSCALE, REFUSED, Running, STOPPED, TestLab, USAGE};
-
-/// Slow enough for the test to interfere while replicas move.
-const SPEED: u32 = 10;
+use crate::support::{Case, KWSCALE, REFUSED, Running, STOPPED, TestLab, USAGE, copy_from};
 
 fn await_moving_replicas(case: &Case, lab: &TestLab<'_>) {
     case.until("replicas move", 60, || lab.status().0["running"]["replicas"].is_array());
@@ -38,7 +35,7 @@ fn assert_status_begins(lab: &TestLab<'_>, words: &[&str]) {
 }
 
 pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case) {
-    let lab = case.lab(5, SPEED, &["--ranges", "80"]);
+    let lab = case.gated_lab(5, &["--ranges", "80"]);
     assert_status_begins(&lab, &["no operation is recorded"]);
     lab.kwscale(&["watch"]).exit(USAGE).says(&["no operation is running"]);
     lab.kwscale(&["history"]).exit(0).says(&["no operation is recorded"]);
@@ -65,6 +62,7 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
 }
 
 fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan: &str) {
+    lab.hold(copy_from(5));
     let terminal = start_on_terminal(case, lab, &format!("apply '{plan}' --yes"));
     await_moving_replicas(case, lab);
     assert_status_begins(lab, &["scale-in of ", "step 2 of 4", "replicas left", "@", " since "]);
@@ -107,11 +105,12 @@ fn killed_operation_is_shown_as_cut_off(case: &Case, lab: &TestLab<'_>, plan: &s
         format!("trap '' HUP; exec '{KWSCALE}' --cluster '{}' apply '{plan}' --yes", lab.cluster_file());
     let mut applying = case.start_command(Command::new("sh").args(["-c", &line]), line.clone());
     let running_operation = || lab.status().0["running"].clone();
-    case.until("it has begun", 60, || running_operation()["doing"].is_string());
+    await_moving_replicas(case, lab);
 
     applying.signal(Signal::HUP);
-    let before = running_operation();
-    case.until("it goes on", 60, || running_operation() != before);
+    let before = running_operation()["replicas"].clone();
+    lab.hold(copy_from(5));
+    case.until("one more replica has left", 60, || running_operation()["replicas"] != before);
     applying.assert_running();
     assert!(!applying.stderr().contains("stopping: "), "{}", applying.stderr());
 
@@ -134,6 +133,7 @@ fn detached_resume_finishes(case: &Case, lab: &TestLab<'_>) {
     // With `--detach`, the operation outlives its terminal and finishes.
     let begun = start_on_terminal(case, lab, "resume --yes --detach --verbose").end(case).exit(0);
     begun.says(&["has started", "kwscale watch", "operation.log"]);
+    lab.release();
     lab.kwscale(&["watch", "--format", "json"]).exit(0).says(&["\"result\": \"done\""]);
     let log = || fs::read_to_string(lab.inside("kwscale-journal/operation.log")).unwrap();
     case.until("the log has the details of --verbose", 20, || log().contains("proof:"));

@@ -7,7 +7,9 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::printed::{commands, form, forms};
-use crate::support::{Case, Out, REFUSED, Running, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, USAGE};
+use crate::support::{
+    Case, Out, REFUSED, Running, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, USAGE, copy_from, copy_to,
+};
 
 const SPEED: u32 = 40;
 
@@ -69,7 +71,6 @@ pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
 /// A scale-in is stopped, and its node becomes empty. The operator then plans the scale-in again.
 pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
     let mut operator = Operator::new(case, case.lab(4, SPEED, &[]));
-    operator.lab.delay_the_stop_of_empty_nodes();
     let plan = operator.lab.plan(&["scale-in", "n3", "--redistribution", "off-during"]);
 
     changed_setting_bars_a_new_plan(&mut operator, &plan);
@@ -79,6 +80,7 @@ pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
 }
 
 fn changed_setting_bars_a_new_plan(operator: &mut Operator<'_>, plan: &str) {
+    operator.hold_removal_of_n3();
     let running = operator.lab.start(&["apply", plan, "--yes"]);
     let step_after_setting_and_mark = "[3/";
     operator.interrupts_when(running, "the node is marked", step_after_setting_and_mark);
@@ -139,7 +141,6 @@ fn refusal_does_not_block_on_a_pipe(case: &Case, lab: &TestLab<'_>) {
 /// An undo fails and is resumed. Then a scale-out is stopped, and its plan is applied again.
 pub(crate) fn suggestions_work_after_a_failed_undo_or_repeated_apply(case: &Case) {
     let mut operator = Operator::new(case, case.lab(4, SPEED, &["--ranges", "10"]));
-    operator.lab.delay_the_stop_of_empty_nodes();
 
     failed_undo_is_resumed(&mut operator);
     repeated_apply_points_to_the_stopped_operation(&mut operator);
@@ -162,8 +163,10 @@ fn failed_undo_is_resumed(operator: &mut Operator<'_>) {
 fn repeated_apply_points_to_the_stopped_operation(operator: &mut Operator<'_>) {
     operator.lab.lab_command("add", &[]);
     let plan = operator.lab.plan(&["scale-out", "n5"]);
+    operator.lab.hold(copy_to(5));
     let running = operator.lab.start(&["apply", &plan, "--yes"]);
     operator.interrupts_when(running, "the node has joined", STEP_AFTER_JOIN);
+    operator.lab.release();
 
     let refused = operator.lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["comes first"]);
     assert!(!refused.stdout.contains("make the plan again"), "the stopped operation comes first");
@@ -179,7 +182,6 @@ fn paste_suggestions_in_every_scenario(case: &Case, options: &[&str]) -> Vec<&'s
     operator.describes_the_cluster();
     operator.pastes_the_suggestions_of_lab_up(&up);
 
-    operator.lab.delay_the_stop_of_empty_nodes();
     operator.undoes_twice_then_resumes(DEFAULT_JOURNAL);
     operator.undoes_twice_then_resumes(&["--journal", &operator.lab.path("other journals")]);
     operator.loses_the_emptied_node();
@@ -239,6 +241,7 @@ impl<'a> Operator<'a> {
 
     /// Waits until node 3 is empty but running, then pastes the `plan` command that `check` suggests.
     fn plans_the_stop_of_n3(&mut self) -> Out {
+        self.lab.release();
         self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == 3);
         let status = self.lab.kwscale(&["status"]).exit(0).says(&["continue with"]);
         assert!(
@@ -312,6 +315,7 @@ impl<'a> Operator<'a> {
 
         let refused = self.lab.kwscale(&apply).exit(REFUSED).says(&["comes first"]);
         assert!(!refused.stdout.contains("make the plan again"), "a new plan would be refused");
+        self.lab.release();
         self.pastes(&refused, "resume").says(&["done in"]);
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
         self.pastes(&detached, "watch").says(&["scale-in of n3"]);
@@ -322,6 +326,7 @@ impl<'a> Operator<'a> {
     fn loses_the_emptied_node(&mut self) {
         let node = *self.adds_n3_again().last().unwrap();
         self.stops_a_removal(DEFAULT_JOURNAL);
+        self.lab.release();
         self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == node);
         self.lab.lab_command("kill", &["n3"]);
         self.case.until("it is removed", 60, || self.lab.status().class(node) == "removed");
@@ -348,6 +353,7 @@ impl<'a> Operator<'a> {
         let status = self.lab.kwscale(&["status"]).exit(0).says(&["it cannot be resumed"]);
         self.pastes(&status, "resume --undo").says(&["undone"]);
 
+        self.lab.release();
         let tips = self.mistypes(&["decommission", &node, "--insecure", "--host=n1"], &journal);
         self.pastes(&tips, "plan");
         self.pastes(&tips, "apply");
@@ -392,7 +398,26 @@ impl<'a> Operator<'a> {
         members
     }
 
+    fn hold_removal_of_n3(&self) {
+        // An earlier removal may have emptied it.
+        let has_replicas =
+            |node: &&serde_json::Value| node["host"] == "n3" && node["replicas"].as_u64() > Some(3);
+        let mut id = None;
+        self.case.until("n3 has replicas", 60, || {
+            let status = self.lab.status();
+            id = status.0["nodes"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(has_replicas)
+                .and_then(|node| node["id"].as_u64());
+            id.is_some()
+        });
+        self.lab.hold(copy_from(id.unwrap() as u32));
+    }
+
     fn plans_a_removal(&mut self) {
+        self.hold_removal_of_n3();
         let tip = self.mistypes(&["remove", "--node", "n3"], DEFAULT_JOURNAL);
         self.pastes(&tip, "plan");
     }
@@ -407,6 +432,7 @@ impl<'a> Operator<'a> {
     #[track_caller]
     fn interrupts_when(&self, running: Running, what: &str, step: &str) -> Out {
         self.case.until(what, 60, || running.stderr().contains(step));
+        self.lab.await_gate();
         running.signal(Signal::INT);
         running.end(self.case).exit(STOPPED)
     }

@@ -2,15 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::thread::sleep;
-use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Case, Running, STOPPED, TestLab, USAGE};
-
-const SPEED: u32 = 5;
+use crate::support::{Case, REPLICAS_LEFT, STOPPED, TestLab, USAGE, copy_from};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Replica {
@@ -36,7 +32,7 @@ fn replicas(lab: &TestLab<'_>) -> BTreeSet<Replica> {
 }
 
 pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
-    let lab = case.lab(6, SPEED, &["--ranges", "60"]);
+    let lab = case.gated_lab(6, &["--ranges", "60"]);
 
     // On real nodes, add time-series ranges, which must not move either.
     if case.real.is_some() {
@@ -50,12 +46,15 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
     let settings_before = observe(&lab)["settings"].clone();
 
     pause_a_running_scale_in(case, &lab);
-    no_existing_range_gets_a_new_replica(case, &lab);
+    lab.release();
+    no_existing_range_gets_a_new_replica(&lab);
 
     // The operation resumes, and pauses again after two seconds.
+    lab.hold(copy_from(6));
     lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(STOPPED).says(&["pauses at", "paused"]);
     stopped_operation_can_be_paused_too(case, &lab);
 
+    lab.release();
     lab.kwscale(&["resume", "--yes"]).exit(0);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
     assert_eq!(observe(&lab)["settings"], settings_before);
@@ -63,11 +62,11 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
 
 fn pause_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "6", "--rate", "1GiB", "--pace", "server"]);
-    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    let mut running = lab.start_until(&["apply", &plan, "--yes"], REPLICAS_LEFT, copy_from(6));
     let progress_reports = if case.real.is_some() { 2 } else { 1 };
     case.until("replicas move", 60, || {
         running.assert_running();
-        running.stderr().matches("replicas left").count() >= progress_reports
+        running.stderr().matches(REPLICAS_LEFT).count() >= progress_reports
     });
 
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
@@ -76,10 +75,11 @@ fn pause_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["status"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
 }
 
-fn no_existing_range_gets_a_new_replica(case: &Case, lab: &TestLab<'_>) {
-    sleep(Duration::from_secs(1));
+fn no_existing_range_gets_a_new_replica(lab: &TestLab<'_>) {
+    // A copy that was under way may still add its learner.
+    lab.let_server_time_pass(1);
     let before = replicas(lab);
-    sleep(Duration::from_secs(if case.real.is_some() { 300 } else { 15 }));
+    lab.let_server_time_pass(300);
     let after = replicas(lab);
 
     let existing_ranges = BTreeSet::from_iter(before.iter().map(|replica| replica.range));
@@ -88,7 +88,7 @@ fn no_existing_range_gets_a_new_replica(case: &Case, lab: &TestLab<'_>) {
 }
 
 fn stopped_operation_can_be_paused_too(case: &Case, lab: &TestLab<'_>) {
-    let running = start_moving(case, lab, &["resume", "--yes"]);
+    let running = lab.start_until(&["resume", "--yes"], REPLICAS_LEFT, copy_from(6));
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED);
     assert!(lab.status().is_decommissioning(6));
@@ -97,22 +97,12 @@ fn stopped_operation_can_be_paused_too(case: &Case, lab: &TestLab<'_>) {
     assert!(!lab.status().is_decommissioning(6));
 }
 
-fn start_moving(case: &Case, lab: &TestLab<'_>, args: &[&str]) -> Running {
-    let mut running = lab.start(args);
-    case.until("replicas move", 60, || {
-        running.assert_running();
-        running.stderr().contains("replicas left")
-    });
-    running
-}
-
 /// One signal stops an operation in an orderly way, with advice on how to continue. A second one would make
 /// `kwscale` exit at once.
 pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
-    let speed = 2;
-    let lab = case.lab(4, speed, &["--ranges", "60"]);
+    let lab = case.gated_lab(4, &["--ranges", "60"]);
     let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
-    let running = start_moving(case, &lab, &["apply", &plan, "--yes"]);
+    let running = lab.start_until(&["apply", &plan, "--yes"], REPLICAS_LEFT, copy_from(4));
 
     // Freeze the process, so that SIGTERM and SIGINT arrive together. They differ because the kernel merges
     // pending signals of one kind.
@@ -126,8 +116,7 @@ pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
 /// `--until 4h` schedules a pause. A pause takes back the decommission and restores the rate, whereas a stop
 /// leaves the node marked as decommissioning.
 pub(crate) fn closing_the_terminal_brings_a_scheduled_pause_forward(case: &Case) {
-    let speed = 2;
-    let lab = case.lab(4, speed, &["--ranges", "120"]);
+    let lab = case.gated_lab(4, &["--ranges", "60"]);
     let recovery_rate = || observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
     let rate_before = recovery_rate();
     assert!(rate_before.is_string(), "the rate must be known");
@@ -136,7 +125,7 @@ pub(crate) fn closing_the_terminal_brings_a_scheduled_pause_forward(case: &Case)
     ctrl_c_only_stops_and_warns_that_no_pause_will_follow(case, &lab, &plan);
 
     // A terminal that closes sends SIGHUP, which pauses the operation at once.
-    let running = start_moving(case, &lab, &["resume", "--yes", "--until", "4h"]);
+    let running = lab.start_until(&["resume", "--yes", "--until", "4h"], REPLICAS_LEFT, copy_from(4));
     running.signal(Signal::HUP);
     let out = running.end(case).exit(STOPPED).says(&["paused after"]);
     assert!(!(out.stdout.clone() + &out.stderr).contains("stopped"), "{}", case.transcript());
@@ -146,7 +135,7 @@ pub(crate) fn closing_the_terminal_brings_a_scheduled_pause_forward(case: &Case)
 }
 
 fn ctrl_c_only_stops_and_warns_that_no_pause_will_follow(case: &Case, lab: &TestLab<'_>, plan: &str) {
-    let running = start_moving(case, lab, &["apply", plan, "--yes", "--until", "4h"]);
+    let running = lab.start_until(&["apply", plan, "--yes", "--until", "4h"], REPLICAS_LEFT, copy_from(4));
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED).says(&["will not happen", "kwscale pause"]);
     assert!(lab.status().is_decommissioning(4));

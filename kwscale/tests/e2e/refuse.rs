@@ -15,9 +15,11 @@ use kwdb_scale_sim::programs::write_program;
 use rustix::process::Signal;
 
 use crate::change::REDISTRIBUTION;
-use crate::support::{Case, Out, REFUSED, TestLab, USAGE};
+use crate::support::{Case, Gate, Out, REFUSED, REPLICAS_LEFT, TestLab, USAGE, copy_from};
 
 const SPEED: u32 = 40;
+const BEFORE_MARK: (&str, Gate) = ("mark node 5", Gate::Mark);
+const AFTER_MARK: (&str, Gate) = (REPLICAS_LEFT, copy_from(5));
 
 pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
@@ -135,11 +137,8 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
     assert!(!one.status().is_decommissioning(4) && !other.status().is_decommissioning(4));
 
     // Leave an unfinished operation of the first cluster in the directory.
-    let mut running = one.start(&["apply", &plan, "--yes", "--journal", &shared]);
-    case.until("node 4 is decommissioning", 60, || {
-        running.assert_running();
-        one.status().is_decommissioning(4)
-    });
+    let running =
+        one.start_until(&["apply", &plan, "--yes", "--journal", &shared], REPLICAS_LEFT, copy_from(4));
     running.signal(Signal::KILL);
     running.end(case);
 
@@ -147,25 +146,22 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
     other.kwscale(&["recommission", "4", "--journal", &shared]).exit(0).says(&["not marked"]);
     assert!(one.status().is_decommissioning(4), "the other cluster's commands must not recommission it");
 
+    one.release();
     one.kwscale(&["resume", "--yes", "--journal", &shared]).exit(0);
     assert_eq!((one.status().class(4), other.status().class(4)), ("removed", "member"));
 }
 
 pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
-    let lab = case.lab(5, SPEED, &["--ranges", "10"]);
+    let lab = case.lab(5, SPEED, &["--ranges", "40"]);
 
     let rival_plan = lab.path("rival.json");
     lab.kwscale(&["plan", "scale-in", "4", "-o", &rival_plan, "--wait-healthy", "90s"]).exit(0);
-    kill_scale_in_while_redistribution_is_off(case, &lab);
 
-    // The kill may come before or after node 5 is marked as decommissioning. If after, `recommission` must
-    // undo the operation too. Another scale-in is then killed for the steps below.
-    if lab.status().is_decommissioning(5) {
-        lab.kwscale(&["recommission", "5"]).exit(0);
-        assert!(!is_redistribution_off(&lab), "the undo puts the setting back");
-        kill_scale_in_while_redistribution_is_off(case, &lab);
-    }
+    kill_scale_in_while_redistribution_is_off(case, &lab, AFTER_MARK);
+    lab.kwscale(&["recommission", "5"]).exit(0);
+    assert!(!is_redistribution_off(&lab), "the recommission undoes the operation too");
 
+    kill_scale_in_while_redistribution_is_off(case, &lab, BEFORE_MARK);
     // No other operation starts while the setting is changed. The rival's plan is also out of date, and that
     // refusal names the setting too.
     lab.kwscale(&["apply", &rival_plan, "--yes"]).exit(REFUSED).says(&[
@@ -181,7 +177,7 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
 }
 
 fn damaged_journal_prevents_a_resume_but_not_a_recommission(case: &Case, lab: &TestLab<'_>) {
-    kill_scale_in_while_redistribution_is_off(case, lab);
+    kill_scale_in_while_redistribution_is_off(case, lab, AFTER_MARK);
     let newest = lab.damage_newest_journal();
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["damaged", &newest.display().to_string()]);
     let out = lab.kwscale(&["recommission", "5"]).exit(0);
@@ -193,13 +189,10 @@ fn is_redistribution_off(lab: &TestLab<'_>) -> bool {
     lab.status().0["settings"][REDISTRIBUTION] == "false"
 }
 
-fn kill_scale_in_while_redistribution_is_off(case: &Case, lab: &TestLab<'_>) {
+fn kill_scale_in_while_redistribution_is_off(case: &Case, lab: &TestLab<'_>, (words, gate): (&str, Gate)) {
     let plan = lab.plan(&["scale-in", "5", "--redistribution", "off-during"]);
-    let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("the setting is off", 60, || {
-        running.assert_running();
-        is_redistribution_off(lab)
-    });
+    let running = lab.start_until(&["apply", &plan, "--yes"], words, gate);
+    assert!(is_redistribution_off(lab));
 
     running.signal(Signal::KILL);
     running.end(case);

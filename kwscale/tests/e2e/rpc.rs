@@ -8,9 +8,8 @@ use std::path::Path;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Case, NEEDS_PERSON, REFUSED, Running, STOPPED, TestLab};
+use crate::support::{Case, NEEDS_PERSON, REFUSED, REPLICAS_LEFT, Running, STOPPED, TestLab, copy_from};
 
-const SPEED: u32 = 10;
 const RANGES: &[&str] = &["--ranges", "40"];
 const SECURE: &[&str] = &["--ranges", "40", "--secure"];
 
@@ -22,13 +21,9 @@ fn assert_scaled_in(lab: &TestLab<'_>) {
 }
 
 /// Starts the scale-in of node 5 with `--pace server`, and returns once replicas move.
-fn begin_scale_in(case: &Case, lab: &TestLab<'_>) -> Running {
+fn begin_scale_in(lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["--pace", "server", "scale-in", "5"]);
-    let mut running = lab.start(&["apply", &plan, "--yes", "--verbose"]);
-    case.until("replicas move", 60, || {
-        running.assert_running();
-        running.stderr().contains("replicas left")
-    });
+    let running = lab.start_until(&["apply", &plan, "--yes", "--verbose"], REPLICAS_LEFT, copy_from(5));
     assert!(running.stderr().contains("by the admin RPC"), "{}", running.stderr());
     running
 }
@@ -58,7 +53,7 @@ struct Outcome {
 }
 
 fn outcome_without_kwbase(case: &Case, lab_args: &[&str], scale_in: impl FnOnce(&TestLab<'_>)) -> Outcome {
-    let lab = case.lab(5, SPEED, lab_args);
+    let lab = case.gated_lab(5, lab_args);
     make_kwbase_unusable(&lab);
 
     scale_in(&lab);
@@ -106,7 +101,7 @@ fn scale_in_with_interruptions(case: &Case, lab: &TestLab<'_>) {
     assert!(means.contains("by the admin RPC (node 1 at ") && means.ends_with("accepts it)"), "{means}");
 
     lab.set_control("rpc");
-    let running = begin_scale_in(case, lab);
+    let running = begin_scale_in(lab);
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED);
     assert!(lab.status().is_decommissioning(5));
@@ -114,9 +109,10 @@ fn scale_in_with_interruptions(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["recommission", "5"]).exit(0).says(&["recommissioned: 5"]);
     assert!(!lab.status().is_decommissioning(5));
 
-    let running = begin_scale_in(case, lab);
+    let running = begin_scale_in(lab);
     running.signal(Signal::KILL);
     running.end(case);
+    lab.release();
     lab.kwscale(&["resume", "--yes", "--verbose"]).exit(0).says(&["by the admin RPC", "(node 5) is removed"]);
 }
 
@@ -144,7 +140,7 @@ fn assert_refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str
 }
 
 pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
-    let lab = case.lab(4, SPEED, &["--secure"]);
+    let lab = case.gated_lab(4, &["--secure"]);
     let certs = lab.inside("certs");
     let foreign_certs = lab.inside("theirs");
     kwdb_scale_sim::certs::create(&foreign_certs, &["127.0.0.1"], &["root"]).unwrap();
@@ -229,7 +225,7 @@ server_name = "kw9.example""#;
 
 /// The gateway is the member through which `kwscale` queries and changes the cluster.
 pub(crate) fn scale_in_detects_a_recommission_and_survives_a_dead_gateway(case: &Case) {
-    let lab = case.lab(5, SPEED, RANGES);
+    let lab = case.gated_lab(5, RANGES);
     lab.set_control("rpc");
 
     tls_to_an_insecure_node_is_refused(&lab);
@@ -246,7 +242,7 @@ certs = "theirs""#;
 }
 
 fn recommission_by_someone_else_stops_no_node(case: &Case, lab: &TestLab<'_>) {
-    let running = begin_scale_in(case, lab);
+    let running = begin_scale_in(lab);
 
     let address = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
     let host = format!("--host={address}");
@@ -261,10 +257,9 @@ fn recommission_by_someone_else_stops_no_node(case: &Case, lab: &TestLab<'_>) {
 
 /// The operation switches to another gateway, but stops the node only when all members are back.
 fn scale_in_ends_once_its_dead_gateway_is_back(case: &Case, lab: &TestLab<'_>) {
-    let mut running = begin_scale_in(case, lab);
+    let mut running = begin_scale_in(lab);
 
-    lab.lab_command("kill", &["n1"]);
-    running.await_held_up_by_node(case, 1);
+    lab.kill_member_during(&mut running, 1);
     assert_ne!(lab.status().class(5), "removed");
 
     lab.lab_command("restart", &["n1"]);

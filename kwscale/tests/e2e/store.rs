@@ -8,7 +8,10 @@ use rustix::process::Signal;
 
 use self::Machine::{A, B};
 use crate::postgres::{PASSWORD, Postgres};
-use crate::support::{Case, Out, REFUSED, Running, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, USAGE};
+use crate::support::{
+    Case, Gate, Out, REFUSED, REPLICAS_LEFT, Running, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, USAGE,
+    copy_from,
+};
 
 const SOUTH_SPEED: u32 = 20;
 
@@ -29,7 +32,6 @@ enum Machine {
 
 struct LabOptions {
     nodes: u32,
-    speed: u32,
     ranges: u32,
 }
 
@@ -51,7 +53,7 @@ tls = false
 impl<'a> Site<'a> {
     fn new(case: &'a Case, options: LabOptions) -> Option<Self> {
         let server = Postgres::start()?;
-        let lab = case.lab(options.nodes, options.speed, &["--ranges", &options.ranges.to_string()]);
+        let lab = case.gated_lab(options.nodes, &["--ranges", &options.ranges.to_string()]);
         fs::write(lab.inside("password"), PASSWORD).unwrap();
 
         let [file_of_a, file_of_b] = ["a", "b"].map(|name| {
@@ -75,11 +77,12 @@ impl<'a> Site<'a> {
         self.case.start(&[&["--cluster", self.cluster_file(machine)], args].concat(), &[])
     }
 
-    fn wait_for(&self, running: &mut Running, words: &str) {
-        self.case.until(words, 90, || {
-            running.assert_running();
-            running.stderr().contains(words)
-        });
+    fn apply_until(&self, plan: &str, words: &str, gate: Gate) -> Running {
+        self.lab.hold(gate);
+        let mut applying = self.start(A, &["apply", plan, "--yes"]);
+        applying.await_words(self.case, words);
+        self.lab.await_gate();
+        applying
     }
 
     /// Resumes as soon as the lease of the last holder has ended.
@@ -106,15 +109,14 @@ impl<'a> Site<'a> {
 }
 
 pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
-    let Some(site) = Site::new(case, LabOptions { nodes: 6, speed: 5, ranges: 100 }) else { return };
+    let Some(site) = Site::new(case, LabOptions { nodes: 6, ranges: 100 }) else { return };
     site.on(B, &["watch"]).exit(USAGE).says(&["none is recorded in the store"]);
 
     // Machine A applies the plan, and machine B watches and pauses it.
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
-    let mut applying = site.start(A, &["apply", &plan, "--yes"]);
-    site.wait_for(&mut applying, "replicas left");
+    let applying = site.apply_until(&plan, REPLICAS_LEFT, copy_from(6));
     let mut watching = site.start(B, &["watch"]);
-    site.wait_for(&mut watching, "replicas left");
+    watching.await_words(case, REPLICAS_LEFT);
     site.on(B, &["status"]).exit(0).says(&["scale-in of n6", "replicas left", "schema public"]);
     site.on(B, &["apply", &plan, "--yes"]).exit(REFUSED).says(&["another operation is running"]);
 
@@ -126,10 +128,11 @@ pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     // B resumes it, and outlasts a restart of the store.
     let journal = site.on(B, &["status", "--format", "json"]).json()["last"]["journal"].clone();
     let mut resuming = site.start(B, &["resume", "--yes", "--journal", journal.as_str().unwrap()]);
-    site.wait_for(&mut resuming, "replicas left");
+    resuming.await_words(case, REPLICAS_LEFT);
     site.server.down();
     sleep(Duration::from_secs(3));
     site.server.up();
+    site.lab.release();
 
     resuming.end(case).exit(0);
     assert_eq!(site.history_results(A), ["done"]);
@@ -148,10 +151,9 @@ fn cluster_is_refused_as_its_own_store(site: &Site<'_>) {
 }
 
 pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &Case) {
-    let Some(site) = Site::new(case, LabOptions { nodes: 6, speed: 2, ranges: 200 }) else { return };
+    let Some(site) = Site::new(case, LabOptions { nodes: 6, ranges: 200 }) else { return };
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
-    let mut on_a = site.start(A, &["apply", &plan, "--yes"]);
-    site.wait_for(&mut on_a, "replicas left");
+    let on_a = site.apply_until(&plan, REPLICAS_LEFT, copy_from(6));
 
     // Machine A has extended its lock for the decommission call. Wait until that extension is over, so that
     // the lock expires soon after A is killed.
@@ -162,12 +164,12 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
     // A is killed, and B takes over.
     on_a.signal(Signal::KILL);
     let mut on_b = site.take_over(B);
-    site.wait_for(&mut on_b, "replicas left");
+    on_b.await_words(case, REPLICAS_LEFT);
 
     // B freezes, and A takes over. B stops when it wakes up.
     on_b.signal(Signal::STOP);
     let mut again_on_a = site.take_over(A);
-    site.wait_for(&mut again_on_a, "replicas left");
+    again_on_a.await_words(case, REPLICAS_LEFT);
     on_b.signal(Signal::CONT);
     on_b.end(case).exit(STOPPED).says(&["another process has taken over the lock"]);
 
@@ -181,22 +183,18 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
 /// If a member fails while five nodes shrink to four, KWDB removes live replicas. The guard of a scale-in
 /// prevents that by recommissioning the leaving node. A repair is the removal of a dead node with `--gone`.
 pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) {
-    let speed = 2;
-    let Some(site) = Site::new(case, LabOptions { nodes: 5, speed, ranges: 40 }) else { return };
-    site.lab.wait_until_members_know_all_stores(speed);
+    let Some(site) = Site::new(case, LabOptions { nodes: 5, ranges: 40 }) else { return };
+    site.lab.wait_until_members_know_all_stores();
 
-    // Without the admin RPC, ranges take minutes to drop their replicas, which leaves time to kill a member.
-    site.lab.set_control("command-line");
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
-    let file_without_rpc = site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
-    let mut applying = case.start(&["--cluster", &file_without_rpc, "apply", &plan, "--yes"], &[]);
-    site.wait_for(&mut applying, STEP_THAT_EMPTIES_THE_NODE);
+    let applying = site.apply_until(&plan, STEP_THAT_EMPTIES_THE_NODE, Gate::Shrink);
 
     // The store fails, and then a member. The guard acts although it cannot write to the journal.
     site.server.down();
     site.lab.lab_command("kill", &["n2"]);
     applying.end(case).exit(STOPPED).says(&["could not record", "n5 (node 5) was recommissioned"]);
     assert!(!site.lab.status().is_decommissioning(5));
+    site.lab.release();
 
     start_and_kill_a_repair_without_the_store(&site, &plan);
 
@@ -218,11 +216,13 @@ fn start_and_kill_a_repair_without_the_store(site: &Site<'_>, ordinary_plan: &st
     let without_journal = site.on(B, &["apply", &repair, "--yes"]).says(&["--journal DIR"]);
     assert_ne!(without_journal.code, Some(0));
 
+    site.lab.hold(copy_from(2));
     let mut repairing = site.start(B, &["apply", &repair, "--yes", "--journal", &local_journal]);
     let second_step = "[2/";
-    site.wait_for(&mut repairing, second_step);
+    repairing.await_words(site.case, second_step);
     repairing.signal(Signal::KILL);
     repairing.end(site.case);
+    site.lab.release();
     site.on(B, &["status"]).exit(0).says(&["has not ended", "kwscale resume"]);
 }
 
@@ -236,7 +236,7 @@ fn interrupted_repair_comes_first(site: &Site<'_>, ordinary_plan: &str) {
 
 /// Two clusters, north and south, use one store. By mistake, both are configured with the name "north" in it.
 pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
-    let Some(north) = Site::new(case, LabOptions { nodes: 4, speed: 5, ranges: 20 }) else { return };
+    let Some(north) = Site::new(case, LabOptions { nodes: 4, ranges: 20 }) else { return };
     let south = case.lab(4, SOUTH_SPEED, &["--ranges", "5"]);
     let south_plan = south.plan(&["scale-in", "4"]);
 
@@ -245,11 +245,8 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     let journal_directory = "south";
     south.rewrite(|text| with_store(&text, journal_directory, &north.server.address()));
 
-    // North's operation must outlast everything that south tries.
-    north.lab.sql(&["SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '4KiB'"]);
     let plan = north.lab.plan(&["scale-in", "4", "--pace", "server"]);
-    let mut applying = north.start(A, &["apply", &plan, "--yes"]);
-    north.wait_for(&mut applying, "replicas left");
+    let applying = north.apply_until(&plan, REPLICAS_LEFT, copy_from(4));
 
     south_is_told_to_choose_another_name(&south, &south_plan);
     repair_needs_neither_the_name_nor_norths_lock(case, &south);
@@ -283,7 +280,7 @@ fn south_is_told_to_choose_another_name(south: &TestLab<'_>, plan: &str) {
 }
 
 fn repair_needs_neither_the_name_nor_norths_lock(case: &Case, south: &TestLab<'_>) {
-    south.wait_until_members_know_all_stores(SOUTH_SPEED);
+    south.wait_until_members_know_all_stores();
     south.lab_command("kill", &["n4"]);
     case.until("n4 is dead", 60, || south.try_status().is_some_and(|status| status.class(4) == "dead"));
 

@@ -1,8 +1,6 @@
 //! A scale-in of a cluster in which a stream is enabled.
 
-use rustix::process::Signal;
-
-use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab};
+use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, copy_from};
 
 const SPEED: u32 = 20;
 
@@ -27,12 +25,10 @@ fn checks_refuse_unless_streams_are_ignored(lab: &TestLab<'_>) {
 
 fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
-    let running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("node 4 is marked", 60, || running.stderr().contains(STEP_THAT_EMPTIES_THE_NODE));
+    let running = lab.start_until(&["apply", &plan, "--yes"], STEP_THAT_EMPTIES_THE_NODE, copy_from(4));
 
-    running.signal(Signal::STOP);
     lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);
-    running.signal(Signal::CONT);
+    lab.release();
 
     running.end(case).exit(STOPPED).says(&["stream s is enabled", "--streams ignore"]);
     assert_eq!(lab.status().class(4), "leaving");

@@ -1,35 +1,29 @@
 //! `--take-over` of a decommission that a person began with `kwbase`.
 
 use crate::printed::commands;
-use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE};
+use crate::support::{Case, Gate, REFUSED, STEP_THAT_EMPTIES_THE_NODE};
 
 /// If a member fails while five nodes shrink to four, KWDB removes live replicas. The guard of a scale-in
 /// prevents that by recommissioning the leaving node, and decommissions it again once the member is back.
 pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Case) {
-    let speed = 2;
-    let lab = case.lab(5, speed, &["--ranges", "40"]);
-    // Without the RPC, ranges shrink only as fast as KWDB's scanner runs, which leaves time to kill a member.
+    let lab = case.gated_lab(5, &["--ranges", "40"]);
+    // Without the RPC, real ranges shrink slowly enough.
     lab.set_control("command-line");
     let host_flag = format!("--host={}", lab.listen_addr("n1"));
     // This plan is not applied. Making it waits until the cluster is healthy.
     lab.plan(&["scale-in", "n5"]);
+    lab.hold(Gate::Shrink);
     case.run(&lab.kwbase(), &["node", "decommission", "5", "--wait=none", "--insecure", &host_flag]).exit(0);
 
     lab.kwscale(&["plan", "scale-in", "n5"]).exit(REFUSED).says(&["--take-over"]);
     let plan = lab.plan(&["scale-in", "n5", "--take-over"]);
-    let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("the guard runs", 60, || {
-        running.assert_running();
-        running.stderr().contains(STEP_THAT_EMPTIES_THE_NODE)
-    });
+    let mut running = lab.start_until(&["apply", &plan, "--yes"], STEP_THAT_EMPTIES_THE_NODE, Gate::Shrink);
 
     lab.lab_command("kill", &["n2"]);
-    case.until("the guard has recommissioned the node", 60, || {
-        running.assert_running();
-        running.stderr().contains("to mark n5 (node 5) again")
-    });
+    running.await_words(case, "to mark n5 (node 5) again");
     assert!(!lab.status().is_decommissioning(5));
 
+    lab.release();
     lab.lab_command("restart", &["n2"]);
     running.end(case).exit(0).says(&["5 → 4 members"]);
     assert_eq!((lab.status().class(5), lab.status().are_ranges_healthy()), ("removed", true));

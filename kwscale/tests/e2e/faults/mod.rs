@@ -97,7 +97,7 @@ fn run_seed(case: &Case, seed: u64, failing: Failing) {
     let _logs = KeepLogs { lab: &lab, seed };
     let clients = case.real.is_some().then(|| Clients::start(&lab));
     let settings = judge::settings(&lab);
-    lab.wait_until_members_know_all_stores(SPEED);
+    lab.wait_until_members_know_all_stores();
 
     let mut random = Random::new(seed);
     for _ in 0..ROUNDS {

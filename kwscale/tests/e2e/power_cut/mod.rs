@@ -17,7 +17,7 @@ use rustix::process::Signal;
 
 use self::meters::{DEVICES, PARTITION, SpecialFloats};
 use crate::rows::{ALL_EQUAL, SHORT_REPLICA, compare_replicas, empty_version_files};
-use crate::support::{Case, Out, REFUSED, TestLab, USAGE};
+use crate::support::{Case, Gate, Out, REFUSED, TestLab, USAGE};
 
 const PAGE: &str = include_str!("../../../../docs/failures.md");
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
@@ -81,8 +81,8 @@ pub(crate) fn interrupted_rewrite_restores_its_setting(case: &Case) {
     site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
     site.lab.kwscale(&["rewrite-rows"]).exit(USAGE).says(&["plant.meters", "DELETE", "--yes"]);
 
-    let rewrite = site.lab.start(&["rewrite-rows", "--yes", "--format", "json"]);
-    case.until("the rounds have begun", 120, || rewrite.stderr().contains("round 1 "));
+    let rewrite =
+        site.lab.start_until(&["rewrite-rows", "--yes", "--format", "json"], "round 1 ", Gate::Rewrite);
     rewrite.signal(Signal::INT);
     rewrite.signal(Signal::TERM);
 

@@ -92,19 +92,11 @@ impl Running {
         assert!(runs, "`{}` ended too early:\n{}{}", self.line, self.stdout(), self.stderr());
     }
 
-    /// Waits until the scale-in of node 5 is blocked by the member `killed_node`. While ranges still
-    /// shrink, the operation recommissions node 5. Later it only waits, and stops no node.
     #[track_caller]
-    pub(crate) fn await_held_up_by_node(&mut self, case: &Case, killed_node: u64) {
-        let later = format!("held up: n{killed_node} (node {killed_node}) is down");
-        let withdrawn = "to mark n5 (node 5) again";
-        let cause = format!("(node {killed_node}) is");
-
-        case.until("the scale-in is held up", 240, || {
+    pub(crate) fn await_words(&mut self, case: &Case, words: &str) {
+        case.until(words, 90, || {
             self.assert_running();
-            let stderr = self.stderr();
-            stderr.contains(&later)
-                || stderr.lines().any(|line| line.contains(withdrawn) && line.contains(&cause))
+            self.stderr().contains(words)
         });
     }
 

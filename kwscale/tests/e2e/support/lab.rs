@@ -123,9 +123,17 @@ impl TestLab<'_> {
     }
 
     /// Waits until every member has received the descriptors of all stores, which are gossiped once a minute.
-    /// If a node dies earlier, its repair waits for `server.time_until_store_dead`. `speed` is the lab's.
-    pub(crate) fn wait_until_members_know_all_stores(&self, speed: u32) {
-        sleep(Duration::from_secs(80) / if self.case.real.is_some() { 1 } else { speed });
+    /// If a node dies earlier, its repair waits for `server.time_until_store_dead`.
+    pub(crate) fn wait_until_members_know_all_stores(&self) {
+        self.let_server_time_pass(80);
+    }
+
+    pub(crate) fn let_server_time_pass(&self, seconds: u64) {
+        let now = || self.status().0["server_time"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
+        let end = now() + Duration::from_secs(seconds);
+        while now() < end {
+            sleep(Duration::from_secs(1));
+        }
     }
 
     pub(crate) fn listen_addr(&self, name: &str) -> String {
@@ -175,14 +183,6 @@ impl TestLab<'_> {
         let changed = edit(text.clone());
         assert_ne!(text, changed, "nothing was edited");
         fs::write(self.cluster_file(), changed).unwrap();
-    }
-
-    /// Delays the stop of an empty simulated node by 3 s of real time at speed 40, so that the test can send
-    /// a signal first.
-    pub(crate) fn delay_the_stop_of_empty_nodes(&self) {
-        if self.case.real.is_none() {
-            self.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
-        }
     }
 
     pub(crate) fn set_control(&self, control: &str) {

@@ -1,6 +1,7 @@
 //! Helpers that run `kwscale` and labs, and check their results.
 
 mod command;
+mod gates;
 mod lab;
 
 use std::fmt::Write as _;
@@ -19,6 +20,7 @@ use kwdb_scale_core::version::Version;
 use kwdb_scale_sim::lab::LabInfo;
 
 pub(crate) use command::{Out, Running};
+pub(crate) use gates::{Gate, copy_from, copy_to};
 pub(crate) use lab::{Status, TestLab};
 
 pub(crate) const KWSCALE: &str = env!("CARGO_BIN_EXE_kwscale");
@@ -37,6 +39,8 @@ pub(crate) const NEEDS_PERSON: i32 = 5;
 
 /// The step that a plain scale-in prints once it has marked its node as decommissioning.
 pub(crate) const STEP_THAT_EMPTIES_THE_NODE: &str = "[2/4]";
+
+pub(crate) const REPLICAS_LEFT: &str = "replicas left";
 
 pub(crate) fn run<T>(case: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case)
