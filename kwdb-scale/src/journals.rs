@@ -47,7 +47,7 @@ impl Cluster {
 
     /// Like [`journalled`](Self::journalled), but cheap enough to call in every round of a loop. It may omit
     /// finished operations that are older than the newest 20, and this handle reads the journal of a finished
-    /// operation only once.
+    /// operation only once. It includes other clusters that share the journals; see [`only_own`](Self::only_own).
     ///
     /// The [outlook](History::outlook) of an older unfinished operation lacks the obstacles from omitted
     /// ones.
