@@ -75,9 +75,11 @@ impl Seen {
         }
 
         let is_rewritten = |range: &RangeRow| range.table_id.is_some_and(|id| tables.contains_key(&id));
-        let mut others = series_ranges(observation).filter(|range| !is_rewritten(range));
+        let is_settled =
+            |range: &&RangeRow| is_rewritten(range) || comparison.has_found_equal(range.range_id);
+        // The comparison has deducted the ranges of tables that were dropped meanwhile.
         let are_others_equal =
-            comparison.ranges.is_some() && others.all(|range| comparison.has_found_equal(range.range_id));
+            comparison.ranges == Some(series_ranges(observation).filter(is_settled).count());
         Self { cluster_id: observation.cluster_id.known().cloned(), tables, window, are_others_equal }
     }
 }

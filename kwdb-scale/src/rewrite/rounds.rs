@@ -21,8 +21,6 @@ use crate::rows::Seen;
 const FURTHER_ROUNDS: usize = 8;
 const MOST_ROUNDS: usize = 80;
 const MOST_ERRORS: usize = 3;
-/// One search can miss a gap by chance.
-const MOST_EMPTY_SEARCHES: usize = 2;
 
 pub(super) struct Rounds {
     watch: Watch,
@@ -36,7 +34,7 @@ pub(super) struct Rounds {
 struct Tally {
     result: RewrittenTable,
     errors: usize,
-    empty_searches: usize,
+    finds_nothing: bool,
 }
 
 impl Rounds {
@@ -166,7 +164,7 @@ impl Tally {
     fn new(table: String) -> Self {
         let outcome = RewriteOutcome::Unfinished;
         let result = RewrittenTable { table, outcome, rounds: 0, rows_written: 0, left_out: BTreeSet::new() };
-        Self { result, errors: 0, empty_searches: 0 }
+        Self { result, errors: 0, finds_nothing: false }
     }
 
     fn is_open(&self) -> bool {
@@ -186,12 +184,15 @@ impl Tally {
     ) -> Result<(), Setback> {
         let result = &mut self.result;
         let _ = progress.send(RewriteProgress::Searching(result.table.clone()));
-        let slices = statements.find_slices(window).await?;
+        let mut slices = statements.find_slices(window).await?;
+        // One search can miss a gap by chance.
         if slices.is_empty() {
-            self.empty_searches += 1;
+            slices = statements.find_slices(window).await?;
+        }
+        self.finds_nothing = slices.is_empty();
+        if self.finds_nothing {
             return Ok(());
         }
-        self.empty_searches = 0;
 
         // A round finds a gap with a chance of 2/9, or 4/25 among five replicas. While clients write, a comparison
         // misses a small gap, so it cannot end the rounds sooner.
@@ -213,13 +214,14 @@ impl Tally {
     }
 
     fn note_comparison(&mut self, outcome: RewriteOutcome, window: Window) {
-        let finds_nothing = self.empty_searches >= MOST_EMPTY_SEARCHES;
         let has_searched_all = window == (Bound::Unbounded, Bound::Unbounded);
 
         self.result.outcome = match outcome {
             RewriteOutcome::Equal => outcome,
-            RewriteOutcome::Short if finds_nothing && has_searched_all => RewriteOutcome::SuspectStoredCounts,
-            _ if finds_nothing || self.result.rounds >= MOST_ROUNDS => outcome,
+            RewriteOutcome::Short if self.finds_nothing && has_searched_all => {
+                RewriteOutcome::SuspectStoredCounts
+            }
+            _ if self.finds_nothing || self.result.rounds >= MOST_ROUNDS => outcome,
             _ => RewriteOutcome::Unfinished,
         };
     }

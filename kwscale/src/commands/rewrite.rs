@@ -1,6 +1,7 @@
 //! `rewrite-rows`: restores the rows that time-series replicas lack.
 
 use std::mem::discriminant;
+use std::ops::Bound;
 use std::time::Instant;
 
 use kwdb_scale::{Cluster, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable, RowStatus};
@@ -22,6 +23,11 @@ pub(crate) async fn rewrite_rows(
     yes: bool,
 ) -> Result<Exit, Failure> {
     let cluster = open_with(global, None).await?;
+    // The comparison can take hours, in which balancing may copy a short replica.
+    if cluster.observe().await?.setting(TS_REBALANCE).known() == Some(&Some("true")) {
+        ui.say(format_args!("no row is written until you run: SET CLUSTER SETTING {TS_REBALANCE} = false;"));
+    }
+
     let seen = rows::compare(ui, &cluster, window).await?;
     ui.say(&seen.comparison);
     for warning in &seen.warnings {
@@ -40,6 +46,11 @@ pub(crate) async fn rewrite_rows(
     }
 
     let rewritten = rewrite_until_signal(ui, &cluster, &seen).await?;
+    if !rewritten.is_complete() && window != (Bound::Unbounded, Bound::Unbounded) {
+        ui.say(
+            "the replicas are compared as a whole, so run this without --from and --to for any other hours",
+        );
+    }
     print(ui, &seen, &rewritten)?;
 
     let exit = exit_of(&seen, &rewritten);
@@ -107,6 +118,8 @@ fn print(ui: &Ui, seen: &RowStatus, rewritten: &Rewritten) -> Result<(), Failure
         if let Some(statement) = unrestored {
             ui.say(format_args!("a setting could not be restored; run:\n{statement}"));
         }
+    } else if tables.is_empty() && !seen.are_other_tables_equal() {
+        ui.print("nothing was written, but a replica may be short; see that status shows all members up, and try again");
     } else if tables.is_empty() {
         ui.print("no short replica was found, so nothing was written");
     } else {

@@ -17,7 +17,7 @@ pub struct Obstacle {
 
 impl Obstacle {
     pub fn unreadable(why: &str) -> Self {
-        let message = format!("the cluster does not answer: {why}");
+        let message = format!("the member that it asks does not answer, and may be down: {why}");
         Self {
             check: "cluster-readable",
             message,

@@ -76,9 +76,12 @@ pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
 fn assert_has_awkward_rows(source: &Cells) {
     let has = |row, column, value: &str| source[&(row, column)].as_deref() == Some(value);
     assert!(has(ROW_WITH_NEGATIVE_INFINITY, "f4", &bits(f64::NEG_INFINITY)));
-    for (float, bytes) in [(-0.0, ""), (f64::INFINITY, "00"), (0.0, "")] {
+
+    for float in [-0.0, f64::INFINITY] {
+        let rows = (0..ROWS).filter(|row| has(*row, "f8", &bits(float)));
+        let bytes = Vec::from_iter(rows.filter_map(|row| source[&(row, "b")].as_deref()));
         assert!(
-            (0..ROWS).any(|row| has(row, "f8", &bits(float)) && has(row, "b", bytes)),
+            bytes.contains(&"") && bytes.iter().any(|hex| hex.contains("00")),
             "{float} beside {bytes:?}"
         );
     }

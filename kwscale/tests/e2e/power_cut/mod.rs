@@ -57,6 +57,8 @@ pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
     case.until("n2 is dead", 60, || site.lab.try_status().is_some_and(|status| status.class(2) == "dead"));
     let rows = site.read_any_replica(synced);
 
+    site.lab.kwscale(&["rewrite-rows", "--yes"]).exit(REFUSED).says(&["a replica may be short"]);
+
     let plan = site.lab.plan(&["replace", "n2", "--with", "n4", "--gone"]);
     site.lab.kwscale(&["show", &plan]).exit(0).says(&["[replica-rows]", "node 3"]);
     site.lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
