@@ -179,7 +179,7 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
 
     ssh_to_another_nodes_machine_is_refused(&lab);
 
-    let moments = [("start a node on n5", Gate::Join), ("ranges on the new nodes", copy_to(5))];
+    let moments = [("start a node on n5", Gate::Join), ("every range to have its replicas", copy_to(5))];
     apply_with_kills(case, &lab, &["scale-out", "n5"], &moments);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 5], "member"));

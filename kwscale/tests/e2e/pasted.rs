@@ -34,7 +34,6 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
 ];
 /// The form that `netns.rs` pastes, because only there can a machine be lost.
 pub(crate) const RESUME_GONE: &str = "resume --gone";
-const STEP_AFTER_JOIN: &str = "[2/3]";
 const INIT_WITHOUT_CERTS: &str = "init --seed";
 const INIT_WITH_CERTS: &str = "init --certs --seed";
 /// No `--journal` option.
@@ -165,7 +164,7 @@ fn repeated_apply_points_to_the_stopped_operation(operator: &mut Operator<'_>) {
     let plan = operator.lab.plan(&["scale-out", "n5"]);
     operator.lab.hold(copy_to(5));
     let running = operator.lab.start(&["apply", &plan, "--yes"]);
-    operator.interrupts_when(running, "the node has joined", STEP_AFTER_JOIN);
+    operator.interrupts_when(running, "the node has joined", "every range to have its replicas");
     operator.lab.release();
 
     let refused = operator.lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["comes first"]);

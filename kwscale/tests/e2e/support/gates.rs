@@ -64,8 +64,11 @@ impl TestLab<'_> {
         // While ranges shrink, the guard would take the mark back instead.
         self.case.until("the ranges have shrunk", 60, || self.count_ranges_with_five_voters() == 0);
         self.lab_command("kill", &[&format!("n{node}")]);
-        scale_in.await_words(self.case, &format!("held up: n{node} (node {node}) is down"));
+        self.case
+            .until("it is dead", 60, || self.try_status().is_some_and(|status| status.class(node) == "dead"));
+
         self.release();
+        scale_in.await_words(self.case, &format!("held up: n{node} (node {node}) is down"));
     }
 
     /// A range that only moves a replica has four voters for a moment.
