@@ -8,7 +8,7 @@ use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::{Locality, NodeId, StoreId};
 
 use super::cluster::{Cluster, Event};
-use super::gate::Gate;
+use super::hold::Gate;
 use super::pool::StoreStatus;
 use super::state::{ROUTINE_PRIORITY, Range, Store};
 use super::time::nanos;

@@ -9,7 +9,7 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId, StartMode, StoreId};
 
 use super::config::Config;
-use super::gate::Hold;
+use super::hold::Hold;
 use super::network::Network;
 use super::settings::ParsedSettings;
 use super::state::{Disk, Gossiped, Member, Process, Range, Store, Table};

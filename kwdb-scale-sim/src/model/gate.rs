@@ -1,35 +1,10 @@
 //! Holds the cluster at a chosen point, so that a test can interfere there without a race. Time and heartbeats
 //! go on.
 
-use kwdb_scale_core::topology::{NodeId, StoreId};
-use serde::{Deserialize, Serialize};
+use kwdb_scale_core::topology::StoreId;
 
 use super::cluster::{Cluster, Event};
-
-/// What the cluster does not do while it is held.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Gate {
-    /// Replace a replica of this marked or dead node.
-    CopyFrom(NodeId),
-    CopyTo(NodeId),
-    /// Drop a replica that needs no replacement.
-    Shrink,
-    Join,
-    Mark,
-    Drain,
-    /// End a process that was told to stop.
-    Exit,
-    /// Write missing rows.
-    Rewrite,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct Hold {
-    pub(crate) gate: Gate,
-    pub(crate) passes_left: u32,
-    pub(crate) is_reached: bool,
-}
+use super::hold::Gate;
 
 impl Cluster {
     pub(crate) fn may_pass(&mut self, gate: Gate) -> bool {

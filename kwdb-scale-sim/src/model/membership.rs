@@ -6,7 +6,7 @@ use kwdb_scale_core::ports::DecommissionStatus;
 use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
 use super::cluster::{Cluster, Event};
-use super::gate::Gate;
+use super::hold::Gate;
 use super::time::{MILLISECOND, nanos};
 use super::types::{MarkChange, Phase, RpcError};
 

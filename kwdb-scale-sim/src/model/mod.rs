@@ -44,6 +44,7 @@ mod configure;
 mod enqueue;
 mod flags;
 mod gate;
+mod hold;
 mod idle;
 mod lifecycle;
 mod links;
@@ -72,8 +73,8 @@ pub(crate) use cluster::uuid;
 pub use config::{Config, Security, Timings};
 pub use enqueue::{Enqueue, EnqueueRun};
 #[doc(hidden)]
-pub use gate::Gate;
-pub(crate) use gate::Hold;
+pub use hold::Gate;
+pub(crate) use hold::Hold;
 pub use membership::MembershipStatus;
 pub use network::Link;
 pub(crate) use settings::parse_duration;
