@@ -199,13 +199,14 @@ impl Session for Scripted {
         let Write::MissingRows(table) = write else {
             return plant.reach(Call::InsertSpecial).await.map(|()| 1);
         };
-        if plant.script().broken_table == Some(table.names().1) {
+        let is_rejected = matches!(plant.script().fault, Some((Call::Insert, Fault::Fails)));
+        if is_rejected || plant.script().broken_table == Some(table.names().1) {
             return Err(failure());
         }
 
         plant.script().inserts.push(table.insert_missing_rows());
-        plant.reach(Call::Insert).await?;
-        inner.write(write).await
+        let written = inner.write(write).await;
+        plant.reach(Call::Insert).await.and(written)
     }
 }
 
