@@ -107,7 +107,7 @@ pub(super) fn find_fallen(before: &Observation, view: &Observation) -> Vec<NodeI
     members.filter(has_fallen).map(|node| node.id).collect()
 }
 
-fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
+pub(super) fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
     obs.nodes.values().filter(|node| node.is_available == Fact::Known(true))
 }
 

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, Shared, join_all};
 use jiff::{SignedDuration, Timestamp};
 
+use super::aftermath::live_members;
 use super::suspicion::Suspicion;
 use super::{Counter, MOST_ROUND_TRIPS, Standing, until_deadline};
 use crate::comparison::{Counts, Effort, find_short, take_turns};
-use crate::fact::Fact;
 use crate::ports::{DecommissionControl, RaftProgress};
 use crate::rows::{Query, RangeRow, Rows};
 use crate::start_command::SharedFlags;
@@ -194,8 +194,7 @@ impl Counter<'_> {
             return BTreeMap::new();
         }
 
-        let live = self.obs.nodes.values().filter(|node| node.is_available == Fact::Known(true));
-        let addresses = Vec::from_iter(live.filter_map(|node| node.address.known()));
+        let addresses = Vec::from_iter(live_members(&self.obs).filter_map(|node| node.address.known()));
         let patience = LEADERS_DEADLINE + self.round_trip * ROUND_TRIPS_TO_LEADER;
         let asking = async {
             let control = control.await;
