@@ -75,7 +75,10 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     assert!(lab.status().is_decommissioning(5), "the node must stay marked");
     lab.kwscale(&["status"]).exit(0).says(&["on request, without an undo", "continue with kwscale resume"]);
 
-    lab.kwscale(&["plan", "scale-in", "4"]).exit(REFUSED).says(&["[none-leaving]"]);
+    // The stop has waited for the ranges to shrink, in which time a real node can have become empty.
+    if case.real.is_none() {
+        lab.kwscale(&["plan", "scale-in", "4"]).exit(REFUSED).says(&["[none-leaving]"]);
+    }
     lab.release();
 
     // Without a terminal, `resume` needs `--yes`.

@@ -116,7 +116,7 @@ pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
 /// `--until 4h` schedules a pause. A pause takes back the decommission and restores the rate, whereas a stop
 /// leaves the node marked as decommissioning.
 pub(crate) fn closing_the_terminal_brings_a_scheduled_pause_forward(case: &Case) {
-    let lab = case.gated_lab(4, &["--ranges", "60"]);
+    let lab = case.gated_lab(4, &["--ranges", "120"]);
     let recovery_rate = || observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
     let rate_before = recovery_rate();
     assert!(rate_before.is_string(), "the rate must be known");

@@ -186,6 +186,9 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     let Some(site) = Site::new(case, LabOptions { nodes: 5, ranges: 40 }) else { return };
     site.lab.wait_until_members_know_all_stores();
 
+    // Without the admin RPC, real ranges shrink slowly enough.
+    site.lab.set_control("command-line");
+    site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
     let applying = site.apply_until(&plan, STEP_THAT_EMPTIES_THE_NODE, Gate::Shrink);
 
