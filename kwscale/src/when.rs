@@ -69,7 +69,13 @@ fn parse_civil(local: &TimeZone, text: &str) -> Option<Timestamp> {
         Some((civil, name)) => (civil.trim_end(), named_zone(name.strip_suffix(']')?)?),
         None => (text, local.clone()),
     };
-    zone.to_timestamp(civil.parse::<DateTime>().ok()?).ok()
+    zone.to_timestamp(parse_date_and_time(civil)?).ok()
+}
+
+/// ISO 8601 demands two digits for the hour, but people write `3:00`.
+fn parse_date_and_time(text: &str) -> Option<DateTime> {
+    let typed = |format| DateTime::strptime(format, text).ok();
+    text.parse().ok().or_else(|| ["%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S"].into_iter().find_map(typed))
 }
 
 fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
@@ -116,6 +122,7 @@ mod tests {
 
         assert_eq!(until("23:30").as_deref(), Some("2027-03-27T22:30:00Z"));
         assert_eq!(until("6:00").as_deref(), Some("2027-03-28T04:00:00Z"));
+        assert_eq!(until("2027-03-29 6:00").as_deref(), Some("2027-03-29T04:00:00Z"));
         assert_eq!(until("4h").as_deref(), Some("2027-03-28T02:00:00Z"));
     }
 
