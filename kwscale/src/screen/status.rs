@@ -202,7 +202,10 @@ impl Report<'_> {
             self.0.nodes.iter().any(|node| node.class == NodeClass::Removed && node.diagnosis.is_some());
         if !hosts.is_empty() && !runs_removed_node {
             let (is, runs) = if hosts.len() == 1 { ("is", "runs") } else { ("are", "run") };
-            text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
+            text.push_str(&format!(
+                "{} {is} configured but {runs} no node of this cluster\n",
+                hosts.join(", ")
+            ));
         }
 
         text.push_str("disk: counts reserved blocks as used; hosts and plans show df's figure\n");
