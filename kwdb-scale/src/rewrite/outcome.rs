@@ -138,7 +138,8 @@ impl fmt::Display for Rewritten {
 impl fmt::Display for RewrittenTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { table, outcome, rounds, rows_written, left_out } = self;
-        write!(f, "{table}: {rows_written} rows written in {rounds} rounds; {outcome}")?;
+        let noun = if *rounds == 1 { "round" } else { "rounds" };
+        write!(f, "{table}: {rows_written} rows written in {rounds} {noun}; {outcome}")?;
         if left_out.is_empty() {
             return Ok(());
         }

@@ -23,9 +23,14 @@ pub(crate) async fn rewrite_rows(
     yes: bool,
 ) -> Result<Exit, Failure> {
     let cluster = open_with(global, None).await?;
-    // The comparison can take hours, in which balancing may copy a short replica.
+    // The comparison can take hours, so say first what would keep it from leading to a rewrite.
     if cluster.observe().await?.setting(TS_REBALANCE).known() == Some(&Some("true")) {
-        ui.say(format_args!("no row is written until you run: SET CLUSTER SETTING {TS_REBALANCE} = false;"));
+        ui.say(format_args!(
+            "if a replica turns out to be short, a rewrite needs: SET CLUSTER SETTING {TS_REBALANCE} = false;"
+        ));
+    }
+    if !yes && !ui.can_ask {
+        ui.say("there is no terminal to ask on, so this only compares; pass --yes to write rows");
     }
 
     let seen = rows::compare(ui, &cluster, window).await?;
@@ -72,7 +77,7 @@ fn show_tables_and_risks(ui: &Ui, seen: &RowStatus) {
         let missing: u64 = replicas.iter().map(|replica| replica.expected.saturating_sub(replica.rows)).sum();
         let may_expire = replicas.iter().any(|replica| replica.has_retention);
         let caveat = if may_expire { "; it has a retention, so those may be expired rows" } else { "" };
-        ui.say(format_args!("  {table}: its replicas lack {missing} rows{caveat}"));
+        ui.say(format_args!("  {table}: its replicas lack {missing} rows in the whole table{caveat}"));
     }
     ui.say(Rewritten::RISKS);
 }

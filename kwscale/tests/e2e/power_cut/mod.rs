@@ -81,7 +81,12 @@ pub(crate) fn interrupted_rewrite_restores_its_setting(case: &Case) {
         .exit(REFUSED)
         .says(&["ts_consider_rebalance.enabled = false"]);
     site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
-    site.lab.kwscale(&["rewrite-rows"]).exit(USAGE).says(&["plant.meters", "DELETE", "--yes"]);
+    site.lab.kwscale(&["rewrite-rows"]).exit(USAGE).says(&[
+        "only compares",
+        "plant.meters",
+        "DELETE",
+        "--yes",
+    ]);
 
     let rewrite =
         site.lab.start_until(&["rewrite-rows", "--yes", "--format", "json"], "round 1 ", Gate::Rewrite);
