@@ -61,6 +61,15 @@ impl TestLab<'_> {
 
     /// Kills the node of a staying member, and waits until that holds up the scale-in from five members.
     pub(crate) fn kill_member_during(&self, scale_in: &mut Running, node: u64) {
+        let is_down = format!("n{node} (node {node}) is down");
+
+        // Real ranges cannot be held after their last drop, and the node could be gone if this waited for it.
+        if self.case.real.is_some() {
+            self.lab_command("kill", &[&format!("n{node}")]);
+            scale_in.await_words(self.case, &is_down);
+            return;
+        }
+
         // While ranges shrink, the guard would take the mark back instead.
         self.case.until("the ranges have shrunk", 60, || self.count_ranges_with_five_voters() == 0);
         self.lab_command("kill", &[&format!("n{node}")]);
@@ -68,7 +77,7 @@ impl TestLab<'_> {
             .until("it is dead", 60, || self.try_status().is_some_and(|status| status.class(node) == "dead"));
 
         self.release();
-        scale_in.await_words(self.case, &format!("held up: n{node} (node {node}) is down"));
+        scale_in.await_words(self.case, &format!("held up: {is_down}"));
     }
 
     /// A range that only moves a replica has four voters for a moment.
