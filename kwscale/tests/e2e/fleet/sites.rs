@@ -59,7 +59,8 @@ impl<'a> Sites<'a> {
             site.write_ssh_config(bastion);
         }
         let mut tunnel = beside_operator(&north, "socat");
-        tunnel.args(["TCP-LISTEN:36257,fork", "TCP:10.77.5.11:26257"]);
+        // The tunnel is slow, so the members' addresses would answer first.
+        tunnel.args(["TCP-LISTEN:36257,fork", r"SYSTEM:sleep 0.4; exec socat - TCP\:10.77.5.11\:26257"]);
 
         let drafted = north.ops("grep -v '^id = ' cluster.toml").exit(0).stdout;
         let mut configuration = drafted
