@@ -201,9 +201,7 @@ impl Cluster {
         if let Some(folder) = self.journal_directory() {
             self.0.ownership.read_folder(folder).await;
         }
-        let must_await_each = self.0.access.real().is_some_and(|real| real.resolved.has_deciding_seed());
-        let clock = (!must_await_each).then(|| ports.clock.clone());
-        SeedRules { clock, ..self.0.ownership.evidence().seed_rules() }
+        SeedRules { clock: Some(ports.clock.clone()), ..self.0.ownership.evidence().seed_rules() }
     }
 
     /// Reads every fact about the cluster, including each range. For a summary, use [`status`](Self::status).

@@ -232,6 +232,11 @@ impl Evidence {
             return rules;
         }
 
+        // Behind a tunnel, the hosts' addresses may be those of another site.
+        if !self.hosts.is_empty() {
+            rules.deciding = &self.seeds - &self.hosts;
+        }
+
         rules.journalled.clone_from(&self.fallback_seeds);
         rules.journalled.extend(self.spares());
         for cluster in self.clusters() {
@@ -358,6 +363,15 @@ mod tests {
         let rules = evidence("abcdz", "abcdz", &["abcd", "abc"]).seed_rules();
 
         assert_eq!(Addresses::from_iter(rules.journalled.into_keys()), addresses("dz"));
+    }
+
+    #[test]
+    fn seed_that_is_no_hosts_address_decides_unless_there_is_an_id() {
+        assert_eq!(evidence("at", "abc", &[]).seed_rules().deciding, addresses("t"));
+        assert_eq!(evidence("ab", "abc", &[]).seed_rules().deciding, addresses(""));
+
+        let with_id = Evidence { configured_id: Some("north".into()), ..evidence("t", "abc", &[]) };
+        assert_eq!(with_id.seed_rules().deciding, addresses(""));
     }
 
     #[test]

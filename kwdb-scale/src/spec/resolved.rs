@@ -226,13 +226,6 @@ impl Resolved {
             authority_elsewhere: !self.secure,
         }
     }
-
-    /// Returns `true` if only a seed can say which cluster is meant, and the hosts' addresses may take another
-    /// route than that seed. They must then not overtake it, however slow a tunnel is.
-    pub(crate) fn has_deciding_seed(&self) -> bool {
-        let of_hosts = Vec::from_iter(self.hosts.iter().filter_map(KwbaseHost::sql_address));
-        self.id.is_none() && !of_hosts.is_empty() && self.seeds.iter().any(|seed| !of_hosts.contains(seed))
-    }
 }
 
 /// Returns the first part of a path that a shell would expand.

@@ -48,6 +48,7 @@ mod streams;
 mod suspend;
 mod switches;
 mod take_over;
+mod tunnel;
 mod unattended;
 mod warnings;
 mod wipe;

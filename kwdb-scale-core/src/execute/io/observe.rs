@@ -351,7 +351,7 @@ enum Fitness {
 
 /// The result of the first queries to a seed.
 enum Greeting {
-    Answered(Fitness, Vec<Reply>),
+    Answered(Fitness, Option<ClusterId>, Vec<Reply>),
     OtherCluster(Box<Reply>, PortError),
     Failed(PortError),
 }
@@ -373,9 +373,18 @@ async fn choose_primary(turns: &mut Turns<'_, Greeting>, rules: &SeedRules) -> R
     let mut answered = Vec::new();
     let mut skipped = Vec::new();
     let mut failures = Vec::new();
+    let mut decided = None;
     while let Some((greeting, seed)) = turns.next_answer().await {
         match greeting {
-            Greeting::Answered(fitness, replies) => {
+            // A deciding seed names the cluster even if its node is no fit gateway.
+            Greeting::Answered(_, cluster, replies) if decided.is_some() && decided != cluster => {
+                skipped.extend(replies.into_iter().find(|reply| reply.query == Query::Cluster));
+            }
+            Greeting::Answered(fitness, cluster, replies) => {
+                if rules.deciding.contains(&seed) {
+                    decided = cluster;
+                }
+
                 answered.push((fitness, seed, replies));
                 if fitness == Fitness::Fit {
                     break;
@@ -413,7 +422,10 @@ async fn greet(
             Err(error) => return Greeting::Failed(error),
         };
     let rejection = rules.reject_other_cluster(&answer);
-    let node = if let Rows::Cluster(row) = &answer.rows { Some(row.gateway_node) } else { None };
+    let (cluster_id, node) = match &answer.rows {
+        Rows::Cluster(row) => (Some(row.cluster_id.clone()), Some(row.gateway_node)),
+        _ => (None, None),
+    };
     let cluster = Reply { gateway: seed.clone(), query: Query::Cluster, result: Ok(answer) };
     if let Some(error) = rejection {
         return Greeting::OtherCluster(Box::new(cluster), error);
@@ -429,7 +441,7 @@ async fn greet(
     } else {
         Fitness::Fit
     };
-    Greeting::Answered(fitness, vec![cluster, liveness])
+    Greeting::Answered(fitness, cluster_id, vec![cluster, liveness])
 }
 
 fn shows_expired(liveness: &Reply, node: NodeId) -> bool {

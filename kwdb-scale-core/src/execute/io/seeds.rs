@@ -29,6 +29,9 @@ pub struct SeedRules {
     pub journalled: BTreeMap<Address, ClusterId>,
     /// The members of clusters whose journals describe other machines than the configured ones.
     pub strangers: BTreeMap<ClusterId, BTreeSet<Address>>,
+    /// The seeds that say which cluster is meant, because the other addresses may take another route. No other
+    /// address overtakes them, however slow a tunnel is.
+    pub deciding: BTreeSet<Address>,
 }
 
 impl SeedRules {
@@ -86,11 +89,13 @@ impl SeedRules {
 /// questions.
 pub(super) struct Turns<'a, T> {
     rules: &'a SeedRules,
-    unasked: VecDeque<BoxFuture<'a, (T, Address)>>,
+    unasked: VecDeque<(Address, BoxFuture<'a, T>)>,
     open: FuturesUnordered<BoxFuture<'a, (T, Address)>>,
+    /// The deciding seeds among the open questions.
+    awaited: BTreeSet<Address>,
 }
 
-impl<'a, T> Turns<'a, T> {
+impl<'a, T: 'a> Turns<'a, T> {
     /// Prepares a question for each seed, and sends none yet. So the future that `ask` returns must do
     /// nothing until it is polled.
     pub(super) fn new<Question>(
@@ -101,25 +106,43 @@ impl<'a, T> Turns<'a, T> {
     where
         Question: Future<Output = T> + Send + 'a,
     {
-        let questions = seeds.into_iter().map(|seed| ask(seed.clone()).map(|answer| (answer, seed)).boxed());
-        Self { rules, unasked: questions.collect(), open: FuturesUnordered::new() }
+        let unasked = seeds.into_iter().map(|seed| (seed.clone(), ask(seed).boxed())).collect();
+        Self { rules, unasked, open: FuturesUnordered::new(), awaited: BTreeSet::new() }
     }
 
     /// Returns the next answer and its seed, or `None` when all seeds have answered. Asks one more seed at
     /// once, and another whenever no answer has come for a while.
     pub(super) async fn next_answer(&mut self) -> Option<(T, Address)> {
-        loop {
-            self.open.extend(self.unasked.pop_front());
-            if self.unasked.is_empty() {
-                return self.open.next().await;
+        let (answer, seed) = loop {
+            if self.may_ask_next() {
+                self.ask_next();
+            }
+            if !self.may_ask_next() {
+                break self.open.next().await?;
             }
 
             if let Either::Left((answer, _)) =
                 select(self.open.next(), pin!(self.rules.await_silence())).await
             {
-                return answer;
+                break answer?;
             }
+        };
+
+        self.awaited.remove(&seed);
+        Some((answer, seed))
+    }
+
+    fn may_ask_next(&self) -> bool {
+        let Some((seed, _)) = self.unasked.front() else { return false };
+        self.awaited.is_empty() || self.rules.deciding.contains(seed)
+    }
+
+    fn ask_next(&mut self) {
+        let Some((seed, question)) = self.unasked.pop_front() else { return };
+        if self.rules.deciding.contains(&seed) {
+            self.awaited.insert(seed.clone());
         }
+        self.open.push(question.map(|answer| (answer, seed)).boxed());
     }
 
     pub(super) fn ask_no_more(&mut self) {
