@@ -54,7 +54,7 @@ fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timesta
         return Some(at);
     }
 
-    let time = Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text)).ok()?;
+    let time = parse_time(text)?;
     let today = zone.to_datetime(now).date();
     let time_on = |day: Date| zone.to_timestamp(day.to_datetime(time)).ok();
     match time_on(today) {
@@ -72,10 +72,19 @@ fn parse_civil(local: &TimeZone, text: &str) -> Option<Timestamp> {
     zone.to_timestamp(parse_date_and_time(civil)?).ok()
 }
 
-/// ISO 8601 demands two digits for the hour, but people write `3:00`.
 fn parse_date_and_time(text: &str) -> Option<DateTime> {
-    let typed = |format| DateTime::strptime(format, text).ok();
-    text.parse().ok().or_else(|| ["%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S"].into_iter().find_map(typed))
+    if let Ok(iso) = text.parse() {
+        return Some(iso);
+    }
+
+    let (date, time) = text.split_once(' ')?;
+    let date = Date::strptime("%Y-%m-%d", date).ok()?;
+    Some(date.to_datetime(parse_time(time.trim_start())?))
+}
+
+/// ISO 8601 demands two digits for the hour, but people write `3:00`.
+fn parse_time(text: &str) -> Option<Time> {
+    Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text)).ok()
 }
 
 fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
