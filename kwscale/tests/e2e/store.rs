@@ -33,6 +33,7 @@ enum Machine {
 struct LabOptions {
     nodes: u32,
     ranges: u32,
+    control: Option<&'static str>,
 }
 
 /// Returns the configuration `text` with a local `journal` directory, and the store `north` at `address`.
@@ -55,6 +56,9 @@ impl<'a> Site<'a> {
         let server = Postgres::start()?;
         let lab = case.gated_lab(options.nodes, &["--ranges", &options.ranges.to_string()]);
         fs::write(lab.inside("password"), PASSWORD).unwrap();
+        if let Some(control) = options.control {
+            lab.set_control(control);
+        }
 
         let [file_of_a, file_of_b] = ["a", "b"].map(|name| {
             lab.edited(&format!("{name}.toml"), |text| with_store(&text, name, &server.address()))
@@ -109,7 +113,7 @@ impl<'a> Site<'a> {
 }
 
 pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
-    let Some(site) = Site::new(case, LabOptions { nodes: 6, ranges: 100 }) else { return };
+    let Some(site) = Site::new(case, LabOptions { nodes: 6, ranges: 100, control: None }) else { return };
     site.on(B, &["watch"]).exit(USAGE).says(&["none is recorded in the store"]);
 
     // Machine A applies the plan, and machine B watches and pauses it.
@@ -151,7 +155,7 @@ fn cluster_is_refused_as_its_own_store(site: &Site<'_>) {
 }
 
 pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &Case) {
-    let Some(site) = Site::new(case, LabOptions { nodes: 6, ranges: 200 }) else { return };
+    let Some(site) = Site::new(case, LabOptions { nodes: 6, ranges: 200, control: None }) else { return };
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
     let on_a = site.apply_until(&plan, REPLICAS_LEFT, copy_from(6));
 
@@ -183,12 +187,11 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
 /// If a member fails while five nodes shrink to four, KWDB removes live replicas. The guard of a scale-in
 /// prevents that by recommissioning the leaving node. A repair is the removal of a dead node with `--gone`.
 pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) {
-    let Some(site) = Site::new(case, LabOptions { nodes: 5, ranges: 40 }) else { return };
+    // Without the admin RPC, real ranges shrink slowly enough.
+    let options = LabOptions { nodes: 5, ranges: 40, control: Some("command-line") };
+    let Some(site) = Site::new(case, options) else { return };
     site.lab.wait_until_members_know_all_stores();
 
-    // Without the admin RPC, real ranges shrink slowly enough.
-    site.lab.set_control("command-line");
-    site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
     let applying = site.apply_until(&plan, STEP_THAT_EMPTIES_THE_NODE, Gate::Shrink);
 
@@ -239,7 +242,7 @@ fn interrupted_repair_comes_first(site: &Site<'_>, ordinary_plan: &str) {
 
 /// Two clusters, north and south, use one store. By mistake, both are configured with the name "north" in it.
 pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
-    let Some(north) = Site::new(case, LabOptions { nodes: 4, ranges: 20 }) else { return };
+    let Some(north) = Site::new(case, LabOptions { nodes: 4, ranges: 20, control: None }) else { return };
     let south = case.lab(4, SOUTH_SPEED, &["--ranges", "5"]);
     let south_plan = south.plan(&["scale-in", "4"]);
 

@@ -43,10 +43,9 @@ pub(crate) fn node_is_installed_and_diagnosed(case: &Case) {
         .says(&["pass through this machine"]);
 
     let _link = fleet.slow_down_operator("300", "1");
-    let mut applying = fleet.start(&["ssh", "adm", "kwscale apply plan.json --yes --verbose"]);
+    let applying = fleet.start(&["ssh", "adm", "kwscale apply plan.json --yes --verbose"]);
     // The link alone takes much of the time that a command usually gets.
-    case.until("the node is installed", 180, || !applying.runs());
-    applying.end(case).exit(0).says(&["the copy goes on"]);
+    applying.end_within(case, 180).exit(0).says(&["the copy goes on"]);
     fleet.root("db4", "cmp /usr/lib/libkwdbts2.so /run/kwdb-lab/library");
 
     fleet.root("db4", "systemctl stop kaiwudb");

@@ -35,11 +35,9 @@ pub(crate) fn loss_in_the_newest_table_is_refused_and_cured(case: &Case) {
         lab.kwscale(&["rewrite-rows", "--yes"]).exit(0).says(&[&format!("plant.t{NEWEST}: ")]);
         follow_manual(case, &lab, "ts_consider_rebalance.enabled = true").exit(0);
 
-        // This takes longer than a command usually may.
         let plan = lab.plan(&["scale-in", "n4", "--pace", "full"]);
-        let mut scale_in = lab.start(&["apply", &plan, "--yes"]);
-        case.until("the scale-in has ended", 1800, || !scale_in.runs());
-        scale_in.end(case).exit(0).says(&["their replicas agree"]);
+        let scale_in = lab.start(&["apply", &plan, "--yes"]);
+        scale_in.end_within(case, 1800).exit(0).says(&["their replicas agree"]);
     });
 
     assert_eq!(lab.status().members(), [1, 2, 3]);

@@ -116,8 +116,13 @@ impl Running {
     /// Waits for the command to exit. The timeout is one minute, or three on a real KWDB, multiplied by
     /// `BUSY`.
     #[track_caller]
-    pub(crate) fn end(mut self, case: &Case) -> Out {
-        let limit = BUSY * Duration::from_secs(if case.real.is_some() { 180 } else { 60 });
+    pub(crate) fn end(self, case: &Case) -> Out {
+        self.end_within(case, if case.real.is_some() { 180 } else { 60 })
+    }
+
+    #[track_caller]
+    pub(crate) fn end_within(mut self, case: &Case, secs: u64) -> Out {
+        let limit = BUSY * Duration::from_secs(secs);
         let status = self.wait_until(self.begun + limit);
 
         let read =
