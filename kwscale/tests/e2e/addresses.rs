@@ -22,7 +22,7 @@ fn without_hosts(text: &str) -> &str {
 /// belongs to a remaining member, it finds one through a leaving seed, a configured host, or the plan in the
 /// journal.
 pub(crate) fn finds_a_member_although_the_seeds_are_gone(case: &Case) {
-    let lab = case.lab(4, SPEED, &["--ranges", "10"]);
+    let lab = case.gated_lab(4, &["--ranges", "10"]);
     lab.set_control("rpc");
 
     unusable_seeds_are_named_and_skipped(&lab);

@@ -227,7 +227,7 @@ const SLOW: &[Entry] = &[
     sim_only(
         "neighbours_repair_once_the_other_is_paused",
         neighbours::repair_runs_once_the_other_site_is_paused,
-        "it relies on the simulator's rate of copies",
+        "it holds one cluster for many commands",
     ),
     sim_only(
         "neighbours_share_few_connections",

@@ -22,7 +22,7 @@ struct Site<'a> {
 
 impl<'a> Site<'a> {
     fn new(case: &'a Case, label: &str, folder: &std::path::Path) -> Self {
-        let lab = case.lab(4, 10, &["--ranges", "100"]);
+        let lab = case.gated_lab(4, &["--ranges", "100"]);
         lab.lab_command("add", &[]);
         let id = lab.status().0["cluster_id"].as_str().unwrap().to_owned();
         let files = ["", "-bare"].map(|suffix| format!("{}/{label}{suffix}.toml", folder.display()));

@@ -4,13 +4,12 @@ use rustix::process::Signal;
 
 use crate::support::{Case, REFUSED, TestLab, USAGE, copy_from};
 
-const SPEED: u32 = 20;
 const REPLACE_ALL: &[&str] = &["replace", "n1", "n2", "n3", "--with", "n4", "n5", "n6"];
 
 /// `kwscale` is killed after the first node has left, and resumed. In the end, all configured seeds have been
 /// removed.
 pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
-    let lab = case.lab(3, SPEED, &["--ranges", "12"]);
+    let lab = case.gated_lab(3, &["--ranges", "12"]);
     for _new_host in ["n4", "n5", "n6"] {
         lab.lab_command("add", &[]);
     }

@@ -124,7 +124,7 @@ fn apply_is_refused_once_gossip_has_lost_a_node(case: &Case, lab: &TestLab<'_>) 
 }
 
 pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
-    let one = case.lab(4, SPEED, &[]);
+    let one = case.gated_lab(4, &[]);
     let other = case.lab(4, SPEED, &[]);
     // Both clusters share a journal directory, as they do if their configuration files are in one directory.
     let shared = one.path("journals");
@@ -152,7 +152,7 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
 }
 
 pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
-    let lab = case.lab(5, SPEED, &["--ranges", "40"]);
+    let lab = case.gated_lab(5, &["--ranges", "40"]);
 
     let rival_plan = lab.path("rival.json");
     lab.kwscale(&["plan", "scale-in", "4", "-o", &rival_plan, "--wait-healthy", "90s"]).exit(0);

@@ -2,10 +2,8 @@
 
 use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, copy_from};
 
-const SPEED: u32 = 20;
-
 pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
-    let lab = case.lab(4, SPEED, &["--ranges", "12"]);
+    let lab = case.gated_lab(4, &["--ranges", "12"]);
     lab.sql(&["CREATE STREAM s INTO ts.dst AS SELECT ts, v, dev FROM ts.src"]);
     checks_refuse_unless_streams_are_ignored(&lab);
 

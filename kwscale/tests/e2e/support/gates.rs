@@ -17,7 +17,7 @@ pub(crate) const fn copy_to(node: u32) -> Gate {
 }
 
 impl Case {
-    /// Starts a lab whose operations outlast a long hold.
+    /// Starts a lab whose operations do not take a long hold for a stall.
     pub(crate) fn gated_lab(&self, nodes: u32, more: &[&str]) -> TestLab<'_> {
         let lab = self.lab(nodes, SPEED, more);
         if self.real.is_none() {
