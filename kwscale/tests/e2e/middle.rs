@@ -258,8 +258,8 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
 }
 
 pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
-    let speed = 20;
-    let lab = case.lab(5, speed, RANGES);
+    let lab = case.gated_lab(5, RANGES);
+    lab.keep_three_replicas();
     let mut running = start_emptying_n5(&lab);
 
     lab.kill_member_during(&mut running, 2);
@@ -270,8 +270,9 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
         lab.lab_command("restart", &["n2"]);
         running.end(case).exit(0);
     } else {
-        // On simulated nodes, let the operation time out. Then restart the member and resume.
-        running.end(case).exit(STOPPED).says(&["node 2", "kwscale resume"]);
+        // On simulated nodes, stop the operation while it waits. Then restart the member and resume.
+        running.signal(Signal::INT);
+        running.end(case).exit(STOPPED).says(&["2 of 4 steps done", "kwscale resume"]);
         lab.lab_command("restart", &["n2"]);
         case.until("node 2 is back", 60, || lab.status().class(2) == "member");
         lab.kwscale(&["resume", "--yes"]).exit(0);

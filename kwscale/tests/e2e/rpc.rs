@@ -257,6 +257,7 @@ fn recommission_by_someone_else_stops_no_node(case: &Case, lab: &TestLab<'_>) {
 
 /// The operation switches to another gateway, but stops the node only when all members are back.
 fn scale_in_ends_once_its_dead_gateway_is_back(case: &Case, lab: &TestLab<'_>) {
+    lab.keep_three_replicas();
     let mut running = begin_scale_in(lab);
 
     lab.kill_member_during(&mut running, 1);

@@ -59,19 +59,33 @@ impl TestLab<'_> {
         running
     }
 
-    /// Kills the node of a staying member, and waits until that holds up the scale-in from five members.
+    /// Gives every simulated range three replicas, so that none shrinks in a scale-in from five members.
+    ///
+    /// Otherwise the guard takes the mark back if a member dies before its proof is complete, and a case
+    /// cannot see when that is.
+    pub(crate) fn keep_three_replicas(&self) {
+        if self.case.real.is_some() {
+            return;
+        }
+
+        for zone in ["RANGE meta", "RANGE system", "RANGE liveness", "DATABASE system"] {
+            self.sql(&[&format!("ALTER {zone} CONFIGURE ZONE USING num_replicas = 3")]);
+        }
+        self.case.until("the ranges have shrunk", 60, || self.count_ranges_with_five_voters() == 0);
+    }
+
+    /// Kills the node of a staying member, and waits until that holds up the scale-in. Call
+    /// [`Self::keep_three_replicas`] before the plan.
     pub(crate) fn kill_member_during(&self, scale_in: &mut Running, node: u64) {
         let is_down = format!("n{node} (node {node}) is down");
 
-        // Real ranges cannot be held after their last drop, and the node could be gone if this waited for it.
+        // A real scale-in is either held up, or has its mark taken back. Both say that the member is down.
         if self.case.real.is_some() {
             self.lab_command("kill", &[&format!("n{node}")]);
             scale_in.await_words(self.case, &is_down);
             return;
         }
 
-        // While ranges shrink, the guard would take the mark back instead.
-        self.case.until("the ranges have shrunk", 60, || self.count_ranges_with_five_voters() == 0);
         self.lab_command("kill", &[&format!("n{node}")]);
         self.case
             .until("it is dead", 60, || self.try_status().is_some_and(|status| status.class(node) == "dead"));
