@@ -272,7 +272,12 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
     } else {
         // On simulated nodes, stop the operation while it waits. Then restart the member and resume.
         running.signal(Signal::INT);
-        running.end(case).exit(STOPPED).says(&["2 of 4 steps done", "kwscale resume"]);
+        running.end(case).exit(STOPPED).says(&[
+            "2 of 4 steps done",
+            "node 2",
+            "replace n2",
+            "kwscale resume",
+        ]);
         lab.lab_command("restart", &["n2"]);
         case.until("node 2 is back", 60, || lab.status().class(2) == "member");
         lab.kwscale(&["resume", "--yes"]).exit(0);

@@ -68,9 +68,12 @@ impl TestLab<'_> {
             return;
         }
 
-        for zone in ["RANGE meta", "RANGE system", "RANGE liveness", "DATABASE system"] {
-            self.sql(&[&format!("ALTER {zone} CONFIGURE ZONE USING num_replicas = 3")]);
-        }
+        self.sql(&[
+            "ALTER RANGE meta CONFIGURE ZONE USING num_replicas = 3",
+            "ALTER RANGE system CONFIGURE ZONE USING num_replicas = 3",
+            "ALTER RANGE liveness CONFIGURE ZONE USING num_replicas = 3",
+            "ALTER DATABASE system CONFIGURE ZONE USING num_replicas = 3",
+        ]);
         self.case.until("the ranges have shrunk", 60, || self.count_ranges_with_five_voters() == 0);
     }
 
@@ -78,15 +81,14 @@ impl TestLab<'_> {
     /// [`Self::keep_three_replicas`] before the plan.
     pub(crate) fn kill_member_during(&self, scale_in: &mut Running, node: u64) {
         let is_down = format!("n{node} (node {node}) is down");
+        self.lab_command("kill", &[&format!("n{node}")]);
 
         // A real scale-in is either held up, or has its mark taken back. Both say that the member is down.
         if self.case.real.is_some() {
-            self.lab_command("kill", &[&format!("n{node}")]);
             scale_in.await_words(self.case, &is_down);
             return;
         }
 
-        self.lab_command("kill", &[&format!("n{node}")]);
         self.case
             .until("it is dead", 60, || self.try_status().is_some_and(|status| status.class(node) == "dead"));
 
