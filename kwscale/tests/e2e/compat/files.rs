@@ -165,6 +165,7 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
         ("ae4fa300/lab/killed", &["cut_off"], "cut off"),
         ("10165116/lab/killed", &["cut_off"], "cut off"),
         ("d7bd26a4/lab/killed", &["cut_off"], "cut off"),
+        ("0139a56a/lab/killed", &["cut_off"], "cut off"),
         ("4ed72f8/lab/paused", &["stopped", "done", "done"], "scale-in of n5 (node 5): paused"),
     ] {
         let cluster = format!("{copy_dir}/compat/{lab}/cluster.toml");
