@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::comparison::rewrite::Window;
-use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite, series_ranges};
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::fact::Fact;
@@ -75,11 +75,7 @@ impl Seen {
         }
 
         let is_rewritten = |range: &RangeRow| range.table_id.is_some_and(|id| tables.contains_key(&id));
-        let is_settled =
-            |range: &&RangeRow| is_rewritten(range) || comparison.has_found_equal(range.range_id);
-        // The comparison has deducted the ranges of tables that were dropped meanwhile.
-        let are_others_equal =
-            comparison.ranges == Some(series_ranges(observation).filter(is_settled).count());
+        let are_others_equal = comparison.are_all_equal_except(observation, is_rewritten);
         Self { cluster_id: observation.cluster_id.known().cloned(), tables, window, are_others_equal }
     }
 }
@@ -204,7 +200,8 @@ impl Cluster {
         });
 
         let ports = &self.ports_of(observation);
-        let doubted = &if effort == Effort::Preview { self.0.doubted.get() } else { Vec::new() };
+        let doubted = self.0.doubted.get();
+        let doubted = effort.ranges_to_count_first(&doubted);
         let comparison =
             Compare { ports, control, effort, earlier, doubted, tables, on_progress }.run(observation).await;
         if !doubted.is_empty() {

@@ -3,6 +3,7 @@
 use jiff::SignedDuration;
 
 use crate::request::{Goal, ShortReplicas};
+use crate::topology::RangeId;
 
 /// The occasion of a comparison, which limits its time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -48,6 +49,29 @@ impl Effort {
 
     pub(crate) fn counts_all(self) -> bool {
         self.time_to_count().is_none()
+    }
+
+    /// Returns `true` if an action rests on the result. It must then cover all ranges and all members, so it is
+    /// no result once a member has gone down.
+    pub(crate) fn is_proof(self) -> bool {
+        self == Self::Proof
+    }
+
+    /// Returns `true` if the result can refuse a change, but only a later proof can allow it.
+    pub(crate) fn precedes_proof(self) -> bool {
+        self == Self::Preview
+    }
+
+    /// Returns the ranges that are counted first, and without a time limit. `doubted` have refused a change, and
+    /// counting them may refuse the next one without the hours of a proof.
+    pub fn ranges_to_count_first(self, doubted: &[RangeId]) -> &[RangeId] {
+        if self.precedes_proof() { doubted } else { &[] }
+    }
+
+    /// Returns `true` if every short replica is confirmed, and not only one for each node. That changes no
+    /// verdict, but a person needs all the tables.
+    pub(crate) fn confirms_every_replica(self) -> bool {
+        self == Self::Full
     }
 
     /// Returns the time for counting each range once. `None` is without a limit.

@@ -128,9 +128,29 @@ impl Comparison {
 
     /// Returns `true` if every replica of every time-series range was compared, and none is short.
     pub fn are_all_equal(&self) -> bool {
-        self.ranges == Some(self.compared)
-            && self.differing().next().is_none()
-            && self.not_compared.is_empty()
+        self.is_settled() && self.short.is_empty() && self.not_compared.is_empty()
+    }
+
+    /// Returns `true` if every range has a verdict, although a replica may have been left out of it.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.are_all_ranges(self.compared)
+    }
+
+    /// Like [`is_complete`](Self::is_complete), and no further replica is suspected.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.is_complete() && self.suspected.is_empty()
+    }
+
+    /// Returns `true` if every range that is not `excepted` was found equal. `obs` is from before the comparison.
+    #[doc(hidden)]
+    pub fn are_all_equal_except(&self, obs: &Observation, excepted: impl Fn(&RangeRow) -> bool) -> bool {
+        let is_covered = |range: &&RangeRow| excepted(range) || self.has_found_equal(range.range_id);
+        self.are_all_ranges(series_ranges(obs).filter(is_covered).count())
+    }
+
+    /// The ranges of tables that were dropped during the comparison are not among them.
+    fn are_all_ranges(&self, count: usize) -> bool {
+        self.ranges == Some(count)
     }
 
     #[doc(hidden)]
@@ -163,7 +183,7 @@ impl Comparison {
 
     /// Says why a proof is no result. Returns `None` if it has reached its end, and for any other effort.
     pub(crate) fn describe_cut(&self, effort: Effort) -> Option<String> {
-        if effort != Effort::Proof {
+        if !effort.is_proof() {
             return None;
         }
         let why = self.cut_short_by.as_ref()?;
@@ -196,7 +216,7 @@ impl fmt::Display for Comparison {
         }
         match self.short.len() {
             0 if self.compared == 0 || !self.suspected.is_empty() => {}
-            0 if self.ranges == Some(self.compared) => f.write_str(", and their replicas agree")?,
+            0 if self.is_complete() => f.write_str(", and their replicas agree")?,
             0 => f.write_str(", and the replicas of those agree")?,
             1 => f.write_str(", and 1 replica is short")?,
             many => write!(f, ", and {many} replicas are short")?,

@@ -40,5 +40,7 @@ pub use io::observe::{
 };
 pub use io::operation::{EventStream, ExecuteError, Operation};
 pub use io::seeds::SeedRules;
+#[doc(hidden)]
+pub use io::survey::survey;
 pub use machine::step;
 pub use state::State;

@@ -1,10 +1,10 @@
 //! Tests that a rewrite may go on.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kwdb_scale_core::comparison::rewrite::{Obstacle, find_obstacle, queries_for_obstacles};
-use kwdb_scale_core::observation::{Observation, Reply};
+use kwdb_scale_core::execute::survey;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::Ports;
 
 use crate::cluster::Cluster;
@@ -27,7 +27,9 @@ impl Watch {
         let deadline = self.cluster.0.access.observe_deadline();
         let looking = async {
             self.must_be_unlocked().await?;
-            let now = self.observe().await?;
+            let now =
+                survey(&*self.ports.facts, &self.first.gateway, queries_for_obstacles().collect()).await;
+            let now = now.map_err(|error| Obstacle::unreadable(&error.chain()))?;
             find_obstacle(&self.first, &now).map_or(Ok(now), Err)
         };
         tokio::time::timeout(deadline, looking)
@@ -48,17 +50,6 @@ impl Watch {
             result = statement => Ok(result),
             obstacle = watching => obstacle,
         }
-    }
-
-    async fn observe(&self) -> Result<Observation, Obstacle> {
-        let gateway = &self.first.gateway;
-        let mut replies = Vec::new();
-        for query in queries_for_obstacles() {
-            let answer = self.ports.facts.fetch(gateway, &query).await;
-            let answer = answer.map_err(|error| Obstacle::unreadable(&error.chain()))?;
-            replies.push(Reply { gateway: gateway.clone(), query, result: Ok(answer) });
-        }
-        Ok(Observation::build(gateway, &replies, BTreeMap::new()))
     }
 
     async fn must_be_unlocked(&self) -> Result<(), Obstacle> {

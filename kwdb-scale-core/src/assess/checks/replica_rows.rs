@@ -39,13 +39,11 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison() else { return Vec::new() };
 
     let mut text = rows.to_string();
-    let is_incomplete = rows.ranges != Some(rows.compared);
-    if cx.is_repair() && rows.short.is_empty() && is_incomplete {
+    if cx.is_repair() && rows.short.is_empty() && !rows.is_complete() {
         text.push_str(&format!("; if another member has lost power, {}", cure_before_repair(cx)));
     }
 
-    let is_proved_later = Effort::for_plan(&cx.request.operation) == Effort::Preview;
-    if !is_proved_later {
+    if !Effort::for_plan(&cx.request.operation).precedes_proof() {
         return vec![Problem::new(text)];
     }
     let Some((ranges, time)) = rows.ranges.zip(rows.time_for_all) else {
@@ -60,8 +58,7 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Records that `safe-to-wipe` need not compare the rows after this repair.
 pub(super) fn note_whole_comparison(cx: &Context<'_>) -> Vec<Problem> {
-    let is_whole = |rows: &Comparison| rows.ranges == Some(rows.compared) && rows.suspected.is_empty();
-    if !cx.is_repair() || !cx.comparison().is_some_and(is_whole) {
+    if !cx.is_repair() || !cx.comparison().is_some_and(Comparison::is_settled) {
         return Vec::new();
     }
     vec![Problem::new("no time-series range was left out, so safe-to-wipe will not count the rows again")]
@@ -186,7 +183,7 @@ fn ignores_short_replicas(goal: &Goal) -> bool {
 
 fn doubts(rows: &Comparison) -> Vec<String> {
     let mut lines = Vec::new();
-    if rows.ranges != Some(rows.compared) {
+    if !rows.is_complete() {
         lines.push(
             "not all ranges were compared, so other nodes may be short too: status --rows compares all"
                 .to_owned(),

@@ -13,4 +13,5 @@ mod perform;
 mod reach;
 mod recorder;
 pub(super) mod seeds;
+pub(super) mod survey;
 mod watch;

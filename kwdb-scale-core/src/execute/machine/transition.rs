@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
-use crate::comparison::{Comparison, Crash, Effort};
+use crate::comparison::{Comparison, Crash};
 use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
@@ -587,11 +587,7 @@ impl Transition<'_> {
         }
 
         let text = comparison.to_string();
-        self.notify(if effort == Effort::Proof {
-            Progress::Note { text }
-        } else {
-            Progress::Detail { text }
-        });
+        self.notify(if effort.is_proof() { Progress::Note { text } } else { Progress::Detail { text } });
 
         // At the start the checks report short replicas, and at the end the result does.
         if occasion == Some(Occasion::Midway) {

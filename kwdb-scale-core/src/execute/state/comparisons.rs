@@ -48,7 +48,7 @@ struct Finished {
 impl Finished {
     fn has_missed_a_member_of(&self, obs: &Observation) -> bool {
         let mut absent = self.comparison.absent.iter().filter_map(|node| obs.nodes.get(node));
-        self.effort == Effort::Proof && absent.any(|node| node.is_healthy() == Fact::Known(true))
+        self.effort.is_proof() && absent.any(|node| node.is_healthy() == Fact::Known(true))
     }
 }
 
@@ -80,7 +80,7 @@ impl Comparisons {
     }
 
     pub(in crate::execute) fn doubted_for(&self, effort: Effort) -> Vec<RangeId> {
-        if effort == Effort::Preview { self.doubted.clone() } else { Vec::new() }
+        effort.ranges_to_count_first(&self.doubted).to_vec()
     }
 
     pub(in crate::execute) fn series_ranges(&self) -> usize {
@@ -118,9 +118,8 @@ impl Comparisons {
         }
     }
 
-    /// A preview can refuse a change, but never allow one.
     pub(in crate::execute) fn suffices_for(&self, occasion: Occasion) -> bool {
-        self.last.as_ref().is_some_and(|last| last.occasion == occasion && last.effort != Effort::Preview)
+        self.last.as_ref().is_some_and(|last| last.occasion == occasion && !last.effort.precedes_proof())
     }
 
     /// Returns the occasion that waits for a comparison, unless there is nothing to compare.
@@ -140,7 +139,7 @@ impl Comparisons {
         if has_crashed {
             self.fatal.clone_from(&self.last);
         }
-        if effort == Effort::Preview {
+        if effort.precedes_proof() {
             self.doubted.clear();
         }
     }

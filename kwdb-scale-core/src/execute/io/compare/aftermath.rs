@@ -11,9 +11,10 @@ use jiff::{SignedDuration, Timestamp};
 use super::await_time;
 use crate::comparison::Effort;
 use crate::execute::io::perform::yield_now;
+use crate::execute::io::survey::survey;
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
-use crate::observation::{Node, Observation, Reply};
+use crate::observation::{Node, Observation};
 use crate::ports::distance::unless_silent_on;
 use crate::ports::{PortErrorKind, Ports};
 use crate::rows::Query;
@@ -52,7 +53,7 @@ pub(super) async fn watch(
     effort: Effort,
 ) -> Aftermath {
     let began = ports.clock.now();
-    let patience = if effort == Effort::Proof { PATIENCE_FOR_ALL } else { PATIENCE };
+    let patience = if effort.is_proof() { PATIENCE_FOR_ALL } else { PATIENCE };
     let mut first_expirations = BTreeMap::new();
     loop {
         let views = Views::read(ports, live_members(before).collect()).await;
@@ -183,10 +184,5 @@ impl Views {
 }
 
 async fn read_view(ports: &Ports, gateway: &Address) -> Result<Observation, PortErrorKind> {
-    let mut replies = Vec::new();
-    for query in [Query::Liveness, Query::Nodes] {
-        let answer = ports.facts.fetch(gateway, &query).await.map_err(|error| error.kind())?;
-        replies.push(Reply { gateway: gateway.clone(), query, result: Ok(answer) });
-    }
-    Ok(Observation::build(gateway, &replies, BTreeMap::new()))
+    survey(&*ports.facts, gateway, vec![Query::Liveness, Query::Nodes]).await.map_err(|error| error.kind())
 }

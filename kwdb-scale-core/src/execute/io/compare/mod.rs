@@ -24,8 +24,8 @@ use jiff::{SignedDuration, Timestamp};
 use self::batch::Batches;
 pub(super) use self::running::RunningComparison;
 use self::suspicion::Suspicion;
-use super::observe::fetch_reply;
 use super::perform::{LONGEST_ROUND_TRIP, without_round_trip};
+use super::survey::survey;
 use crate::comparison::{
     Comparison, Counts, Crash, Effort, find_short, live_voters, needed_for_quorum, sample_first,
     series_ranges,
@@ -189,10 +189,8 @@ impl<'a> Counter<'a> {
         doubted: &[RangeId],
         tables: Option<&'a BTreeSet<u64>>,
     ) -> Self {
-        let fallen = match effort {
-            Effort::Proof => aftermath::await_fall(ports, obs).boxed(),
-            _ => pending().boxed(),
-        };
+        let fallen =
+            if effort.is_proof() { aftermath::await_fall(ports, obs).boxed() } else { pending().boxed() };
 
         // A range counts as skipped for lack of time until it is compared.
         let standings = BTreeMap::from_iter(
@@ -406,7 +404,7 @@ impl<'a> Counter<'a> {
     }
 
     async fn judge(&mut self, id: RangeId) -> Result<Standing, Skip> {
-        if self.effort == Effort::Proof {
+        if self.effort.is_proof() {
             self.await_members_in_gossip().await;
         }
         if self.is_halted() {
@@ -442,7 +440,7 @@ impl<'a> Counter<'a> {
             return false;
         };
 
-        if self.effort == Effort::Proof {
+        if self.effort.is_proof() {
             self.halt_for_fallen(&aftermath::find_fallen(&self.obs, &obs));
         }
 
@@ -504,14 +502,9 @@ fn ranges_of<'a>(obs: &'a Observation, tables: Option<&BTreeSet<u64>>) -> impl I
 
 /// Fails unless all queries succeed, because a range whose holders are unknown would look as if it had none.
 async fn observe_replicas(ports: &Ports, gateway: &Address) -> Result<Observation, String> {
-    let mut replies = Vec::new();
-    for query in REPLICA_QUERIES {
-        let reply = fetch_reply(&*ports.facts, gateway, query).await;
-        reply.result.as_ref().map_err(Clone::clone)?;
-        replies.push(reply);
-    }
+    let obs = survey(&*ports.facts, gateway, REPLICA_QUERIES.into()).await;
+    let obs = obs.map_err(|error| format!("{gateway}: {}", error.chain()))?;
 
-    let obs = Observation::build(gateway, &replies, BTreeMap::new());
     match obs.ranges.why_unknown().or(obs.membership.why_unknown()) {
         Some(why) => Err(why.to_owned()),
         None => Ok(obs),

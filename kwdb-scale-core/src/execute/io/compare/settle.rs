@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::aftermath::live_members;
 use super::suspicion::Suspicion;
 use super::{Counter, MOST_ROUND_TRIPS, Standing, until_deadline};
-use crate::comparison::{Counts, Effort, find_short, take_turns};
+use crate::comparison::{Counts, find_short, take_turns};
 use crate::ports::{DecommissionControl, RaftProgress};
 use crate::rows::{Query, RangeRow, Rows};
 use crate::start_command::SharedFlags;
@@ -65,7 +65,7 @@ impl Counter<'_> {
         let is_vain = |suspicion: &Suspicion| {
             let adds_nothing = suspicion.open().all(|replica| short_nodes.contains(&replica.node));
             suspicion.is_hopeless(self.now(), self.effort.time_to_settle())
-                || (adds_nothing && self.effort != Effort::Full)
+                || (adds_nothing && !self.effort.confirms_every_replica())
         };
         let vain = self.open_suspicions().filter(|(_, suspicion)| is_vain(suspicion));
         for range in Vec::from_iter(vain.map(|(range, _)| range)) {

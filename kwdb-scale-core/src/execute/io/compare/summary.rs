@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Counter, Skip, Standing};
-use crate::comparison::{Comparison, Effort, FailedCount, list_tables};
+use crate::comparison::{Comparison, FailedCount, list_tables};
 use crate::topology::{RangeId, format_node_ids};
 
 impl Counter<'_> {
@@ -75,7 +75,7 @@ impl Counter<'_> {
             Skip::Failed => {
                 let tables = list_tables(failed.iter().map(|count| count.table.as_str()));
                 let error = failed.last().map_or("", |count| &count.error);
-                let consequence = if self.effort == Effort::Preview {
+                let consequence = if self.effort.precedes_proof() {
                     ", and apply refuses unless it can count them"
                 } else {
                     ""
