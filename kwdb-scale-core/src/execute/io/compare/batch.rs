@@ -6,10 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::SignedDuration;
 
-use super::count::Failure;
-use super::{Counter, are_all_equal};
 use crate::comparison::Counts;
-use crate::rows::Query;
+use crate::rows::RowCountRow;
 use crate::topology::{NodeId, RangeId};
 
 const MOST_RANGES: usize = 16;
@@ -41,65 +39,46 @@ impl Batches {
         let differing = self.ahead.iter().filter(|(_, counts)| !counts.iter().all(are_all_equal));
         differing.map(|(range, _)| *range).collect()
     }
-}
 
-impl Counter<'_> {
-    /// Takes the next ranges from `rest`, and counts them.
-    pub(super) async fn begin_batch<'r>(&mut self, rest: &mut &'r [RangeId]) -> Option<&'r [RangeId]> {
-        let batch = rest.split_off(..self.batch_size().min(rest.len())).filter(|batch| !batch.is_empty())?;
-        self.count_afresh(batch).await;
-        Some(batch)
+    pub(super) fn are_supported(&self) -> bool {
+        !self.is_unsupported
     }
 
-    pub(super) async fn count_afresh(&mut self, ranges: &[RangeId]) {
-        self.batches.ahead.clear();
-        self.count_ahead(ranges).await;
+    pub(super) fn note_unsupported(&mut self) {
+        self.is_unsupported = true;
     }
 
-    /// If this fails and harms no node, each range is counted alone, which shows the one at fault.
-    pub(super) async fn count_ahead(&mut self, ranges: &[RangeId]) {
-        if ranges.len() < 2 || self.batches.is_unsupported {
-            return;
-        }
+    pub(super) fn forget_counts(&mut self) {
+        self.ahead.clear();
+    }
 
-        let mut replicas = Vec::new();
-        let quick = ranges.iter().filter(|range| !self.counted_singly.contains(range));
-        for range in Vec::from_iter(quick.filter_map(|id| self.obs.range(*id).cloned())) {
-            let nodes = self.choose_nodes(&range).unwrap_or_default();
-            replicas.extend(nodes.into_iter().map(|node| (range.range_id, node)));
+    /// Keeps the answer to a statement that has counted these `replicas`.
+    pub(super) fn keep(&mut self, replicas: Vec<(RangeId, NodeId)>, rows: Vec<RowCountRow>) {
+        if !rows.iter().map(|row| &row.node_id).eq(replicas.iter().map(|(_, node)| node)) {
+            return self.note_unsupported();
         }
-        let nodes = Vec::from_iter(BTreeSet::from_iter(replicas.iter().map(|(_, node)| *node)));
-        if nodes.is_empty() {
-            return;
-        }
-
-        let rows = match self.fetch_counts(&Query::RowCountsOf(replicas.clone()), &nodes, ranges.len()).await
-        {
-            Ok(rows) if rows.iter().map(|row| &row.node_id).eq(replicas.iter().map(|(_, node)| node)) => rows,
-            Ok(_) | Err(Failure::Unsupported) => {
-                self.batches.is_unsupported = true;
-                return;
-            }
-            Err(_) => return,
-        };
 
         let mut by_range: BTreeMap<RangeId, Counts> = BTreeMap::new();
         for ((range, node), row) in replicas.into_iter().zip(rows) {
             by_range.entry(range).or_default().insert(node, row.rows);
         }
         for (range, counts) in by_range {
-            self.batches.ahead.entry(range).or_default().push_back(counts);
+            self.ahead.entry(range).or_default().push_back(counts);
         }
     }
 
-    fn batch_size(&self) -> usize {
-        let Some(time_per_range) = self.batches.time_per_range else { return 1 };
-        if self.round_trip < LEAST_ROUND_TRIP || self.batches.is_unsupported {
+    pub(super) fn next_size(&self, round_trip: SignedDuration, time_left: Option<SignedDuration>) -> usize {
+        let Some(time_per_range) = self.time_per_range else { return 1 };
+        if round_trip < LEAST_ROUND_TRIP || self.is_unsupported {
             return 1;
         }
 
-        let work = self.until.map_or(WORK, |until| until.duration_since(self.now()).min(WORK));
+        let work = time_left.map_or(WORK, |left| left.min(WORK));
         let ranges = work.as_millis() / time_per_range.as_millis().max(1);
         usize::try_from(ranges).unwrap_or(0).clamp(1, MOST_RANGES)
     }
+}
+
+pub(super) fn are_all_equal(counts: &Counts) -> bool {
+    counts.values().min() == counts.values().max()
 }

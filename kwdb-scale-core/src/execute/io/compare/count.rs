@@ -1,54 +1,121 @@
-//! Counts the replicas of one range, and deals with a count that fails.
+//! Counts the replicas of ranges, and deals with a count that fails.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 
 use futures_util::future::{Either, select};
+use jiff::SignedDuration;
 
-use super::aftermath::{self, Aftermath};
-use super::{Counter, READ_DEADLINE, Skip};
-use crate::comparison::{Counts, Crash, live_voters};
+use super::batch::Batches;
+use super::limit::{READ_DEADLINE, TimeLimit};
+use super::standings::{Skip, Standings};
+use super::view::View;
+use crate::comparison::{Counts, live_voters};
 use crate::execute::io::perform::{without_round_trip, yield_now};
+use crate::fact::Fact;
 use crate::ports::{PortError, PortErrorKind};
 use crate::rows::{Answer, Query, RangeRow, RowCountRow, Rows};
-use crate::topology::{NodeId, RangeId, format_node_ids};
+use crate::topology::{NodeId, RangeId};
+
+/// The state that outlasts the phases of a comparison.
+pub(super) struct Counter<'a> {
+    pub(super) view: View<'a>,
+    pub(super) standings: Standings,
+    pub(super) gaps: Gaps,
+    batches: Batches,
+    /// The ranges whose replicas are counted in a statement each.
+    counted_singly: BTreeSet<RangeId>,
+    has_counted: bool,
+}
+
+/// The details of ranges and replicas that were not compared.
+#[derive(Default)]
+pub(super) struct Gaps {
+    /// The nodes that were left out of a range that was compared.
+    pub(super) left_out: BTreeSet<NodeId>,
+    /// The nodes that were down when one of their ranges had its turn.
+    pub(super) absent: BTreeSet<NodeId>,
+    /// The error of each range whose last count has failed.
+    pub(super) errors: BTreeMap<RangeId, String>,
+    /// The estimated time for all ranges, if the time of a sample has run out.
+    pub(super) time_for_all: Option<SignedDuration>,
+}
 
 /// The reason why a statement has brought no counts.
-pub(super) enum Failure {
+enum Failure {
     Error(String),
     Unsupported,
     NoTime,
     Halted,
 }
 
-impl Counter<'_> {
+impl<'a> Counter<'a> {
+    pub(super) fn new(view: View<'a>, standings: Standings) -> Self {
+        Self {
+            view,
+            standings,
+            gaps: Gaps::default(),
+            batches: Batches::default(),
+            counted_singly: BTreeSet::new(),
+            has_counted: false,
+        }
+    }
+
+    /// Returns `true` if the comparison needs an answer for this range, so that a failure refuses the change.
+    pub(super) fn insists_on(&self, range: RangeId) -> bool {
+        self.view.effort.counts_all() || self.standings.is_doubted(range)
+    }
+
+    pub(super) fn insists_on_any(&self) -> bool {
+        self.view.effort.counts_all() || self.standings.has_doubted()
+    }
+
+    /// Returns `false` if the nodes and the ranges cannot be read.
+    pub(super) async fn observe_again(&mut self, limit: &mut TimeLimit<'_>) -> bool {
+        let is_renewed = self.view.renew(limit).await;
+        if is_renewed {
+            self.standings.keep_ranges_of(&self.view.obs);
+        }
+        is_renewed
+    }
+
+    pub(super) fn note_absent_holders(&mut self, range: &RangeRow) {
+        let holders = range.replicas.iter().filter_map(|store| self.view.obs.node_of_store(*store));
+        let down = holders.filter(|node| node.is_healthy() != Fact::Known(true));
+        self.gaps.absent.extend(down.map(|node| node.id));
+    }
+
     /// Returns the nodes whose replicas of a range are counted, and notes those that are left out.
     pub(super) fn choose_nodes(&mut self, range: &RangeRow) -> Result<Vec<NodeId>, Skip> {
-        let mut nodes = live_voters(&self.obs, range);
+        let obs = &self.view.obs;
+        let mut nodes = live_voters(obs, range);
         if nodes.len() < 2 {
             return Err(Skip::TooFewReplicas);
         }
-        // A count can crash a damaged node, so spare those that some range needs for its quorum.
-        if self.effort.spares_quorum() {
-            nodes.retain(|node| !self.needed_for_quorum.contains(node));
-        }
+        nodes.retain(|node| self.view.may_count(*node));
         if nodes.len() < 2 {
             return Err(Skip::Quorum);
         }
 
-        let holders = range.replicas.iter().filter_map(|store| self.obs.node_of_store(*store));
-        self.left_out.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
+        let holders = range.replicas.iter().filter_map(|store| obs.node_of_store(*store));
+        self.gaps.left_out.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
         Ok(nodes)
     }
 
     /// Counts the replicas of a range in one statement. If that fails and the range is needed, counts each
     /// replica alone, which gives it the whole of the statement's timeout.
-    pub(super) async fn count(&mut self, range: RangeId, nodes: &[NodeId]) -> Result<Counts, Skip> {
+    pub(super) async fn count(
+        &mut self,
+        range: RangeId,
+        nodes: &[NodeId],
+        limit: &mut TimeLimit<'_>,
+    ) -> Result<Counts, Skip> {
         if let Some(counts) = self.batches.take(range, nodes) {
             return Ok(counts);
         }
 
         if !self.counted_singly.contains(&range) {
-            let result = self.count_together(range, nodes).await;
+            let result = self.count_together(range, nodes, limit).await;
             if result != Err(Skip::Failed) || !self.insists_on(range) {
                 return result;
             }
@@ -57,13 +124,19 @@ impl Counter<'_> {
 
         let mut counts = Counts::new();
         for node in nodes {
-            counts.extend(self.count_together(range, &[*node]).await?);
+            counts.extend(self.count_together(range, &[*node], limit).await?);
         }
         Ok(counts)
     }
 
-    async fn count_together(&mut self, range: RangeId, nodes: &[NodeId]) -> Result<Counts, Skip> {
-        let rows = self.fetch_counts(&Query::RowCounts { range, nodes: nodes.to_vec() }, nodes, 1).await;
+    async fn count_together(
+        &mut self,
+        range: RangeId,
+        nodes: &[NodeId],
+        limit: &mut TimeLimit<'_>,
+    ) -> Result<Counts, Skip> {
+        let query = Query::RowCounts { range, nodes: nodes.to_vec() };
+        let rows = self.fetch_counts(&query, nodes, 1, limit).await;
         let counts = rows.and_then(|rows| {
             let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
             nodes.iter().map(count_of).collect::<Option<Counts>>().ok_or(Failure::Unsupported)
@@ -72,7 +145,7 @@ impl Counter<'_> {
         let error = match counts {
             Ok(counts) => {
                 self.has_counted = true;
-                self.errors.remove(&range);
+                self.gaps.errors.remove(&range);
                 return Ok(counts);
             }
             Err(Failure::NoTime) => return Err(Skip::NoTime),
@@ -82,33 +155,79 @@ impl Counter<'_> {
             Err(Failure::Unsupported) => "the source of facts has not counted this range".to_owned(),
             Err(Failure::Error(error)) => error,
         };
-        self.errors.insert(range, error);
+        self.gaps.errors.insert(range, error);
         Err(Skip::Failed)
     }
 
-    pub(super) async fn fetch_counts(
+    /// Takes the next ranges from `rest`, and counts them ahead.
+    pub(super) async fn begin_batch<'r>(
+        &mut self,
+        rest: &mut &'r [RangeId],
+        limit: &mut TimeLimit<'_>,
+    ) -> Option<&'r [RangeId]> {
+        let size = self.batches.next_size(self.view.round_trip, limit.time_left());
+        let batch = rest.split_off(..size.min(rest.len())).filter(|batch| !batch.is_empty())?;
+        self.count_afresh(batch, limit).await;
+        Some(batch)
+    }
+
+    pub(super) async fn count_afresh(&mut self, ranges: &[RangeId], limit: &mut TimeLimit<'_>) {
+        self.batches.forget_counts();
+        self.count_ahead(ranges, limit).await;
+    }
+
+    pub(super) async fn recount_differing_of_batch(&mut self, limit: &mut TimeLimit<'_>) {
+        self.count_ahead(&self.batches.differing(), limit).await;
+    }
+
+    /// If this fails and harms no node, each range is counted alone, which shows the one at fault.
+    async fn count_ahead(&mut self, ranges: &[RangeId], limit: &mut TimeLimit<'_>) {
+        if ranges.len() < 2 || !self.batches.are_supported() {
+            return;
+        }
+
+        let mut replicas = Vec::new();
+        let quick = ranges.iter().filter(|range| !self.counted_singly.contains(range));
+        for range in Vec::from_iter(quick.filter_map(|id| self.view.obs.range(*id).cloned())) {
+            let nodes = self.choose_nodes(&range).unwrap_or_default();
+            replicas.extend(nodes.into_iter().map(|node| (range.range_id, node)));
+        }
+        let nodes = Vec::from_iter(BTreeSet::from_iter(replicas.iter().map(|(_, node)| *node)));
+        if nodes.is_empty() {
+            return;
+        }
+
+        match self.fetch_counts(&Query::RowCountsOf(replicas.clone()), &nodes, ranges.len(), limit).await {
+            Ok(rows) => self.batches.keep(replicas, rows),
+            Err(Failure::Unsupported) => self.batches.note_unsupported(),
+            Err(_) => {}
+        }
+    }
+
+    async fn fetch_counts(
         &mut self,
         query: &Query,
         nodes: &[NodeId],
         ranges: usize,
+        limit: &mut TimeLimit<'_>,
     ) -> Result<Vec<RowCountRow>, Failure> {
         // A source may answer without ever waiting, and a long comparison must let its caller run.
         if self.insists_on_any() {
             yield_now().await;
         }
-        self.heed_watch();
-        if self.is_halted() {
+        self.view.heed_watch();
+        if self.view.is_halted() {
             return Err(Failure::Halted);
         }
-        if self.is_out_of_time() {
+        if limit.is_over() {
             return Err(Failure::NoTime);
         }
 
-        self.allow_round_trips(1);
-        let began = self.now();
-        let failure = match self.fetch_unless_member_falls(query).await {
+        limit.allow_round_trips(1);
+        let began = self.view.now();
+        let failure = match self.fetch_unless_member_falls(query, limit).await {
             Some(Ok(Answer { rows: Rows::RowCounts(rows), .. })) => {
-                let work = without_round_trip(self.now().duration_since(began), self.round_trip);
+                let work = without_round_trip(self.view.now().duration_since(began), self.view.round_trip);
                 self.batches.note_work(work, ranges);
                 return Ok(rows);
             }
@@ -116,54 +235,30 @@ impl Counter<'_> {
                 Failure::Error(describe_error(&error))
             }
             Some(_) => return Err(Failure::Unsupported),
-            None if self.is_out_of_time() => Failure::NoTime,
+            None if limit.is_over() => Failure::NoTime,
             None => Failure::Halted,
         };
 
         // KWDB goes on with a count that we have abandoned.
-        self.halt_unless_up(nodes).await;
+        self.view.halt_unless_up(nodes).await;
         if matches!(failure, Failure::Halted) {
-            self.heed_watch();
-            self.halt(format!("a count had no answer within {READ_DEADLINE:#}"));
+            self.view.heed_watch();
+            self.view.halt(format!("a count had no answer within {READ_DEADLINE:#}"));
         }
-        Err(if self.is_halted() { Failure::Halted } else { failure })
+        Err(if self.view.is_halted() { Failure::Halted } else { failure })
     }
 
-    async fn fetch_unless_member_falls(&self, query: &Query) -> Option<Result<Answer, PortError>> {
-        let fetch = self.read_in_time(async { self.ports.facts.fetch(&self.obs.gateway, query).await });
-        match select(pin!(fetch), self.fallen.clone()).await {
+    async fn fetch_unless_member_falls(
+        &self,
+        query: &Query,
+        limit: &TimeLimit<'_>,
+    ) -> Option<Result<Answer, PortError>> {
+        let view = &self.view;
+        let fetch = limit.read(async { view.ports.facts.fetch(&view.obs.gateway, query).await });
+        match select(pin!(fetch), view.watch()).await {
             Either::Left((answer, _)) => answer,
             Either::Right(_) => None,
         }
-    }
-
-    async fn halt_unless_up(&mut self, counted: &[NodeId]) {
-        match aftermath::watch(self.ports, &self.obs, counted, self.effort).await {
-            Aftermath::Unharmed { gateway } => self.obs.gateway = gateway,
-            Aftermath::WentDown(nodes) => {
-                self.halt(format!("{} went down during a count", format_node_ids(&nodes)));
-                self.crashes = Crash::of_all(&self.obs, &nodes);
-            }
-            Aftermath::Unknown => {
-                self.halt(format!("{} did not all answer after a count", format_node_ids(counted)));
-            }
-        }
-    }
-
-    pub(super) fn heed_watch(&mut self) {
-        let fallen = self.fallen.peek().cloned().unwrap_or_default();
-        self.halt_for_fallen(&fallen);
-    }
-
-    pub(super) fn halt_for_fallen(&mut self, fallen: &[NodeId]) {
-        if !fallen.is_empty() {
-            self.halt(format!("{} went down meanwhile", format_node_ids(fallen)));
-        }
-    }
-
-    /// Ends the counting. The first reason stands.
-    pub(super) fn halt(&mut self, why: String) {
-        self.halted_by.get_or_insert(why);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Counts the ranges with a suspicion again, until each is confirmed or refuted.
+//! The second phase of a comparison, which counts the ranges with a suspicion again until each is confirmed or
+//! refuted.
 //!
 //! A sample ends when its time is up. A comparison of all ranges gives up only the suspicions whose rounds lead
 //! nowhere.
@@ -10,8 +11,11 @@ use futures_util::future::{BoxFuture, Shared, join_all};
 use jiff::{SignedDuration, Timestamp};
 
 use super::aftermath::live_members;
+use super::count::Counter;
+use super::limit::{TimeLimit, until_deadline};
+use super::standings::Standing;
 use super::suspicion::Suspicion;
-use super::{Counter, MOST_ROUND_TRIPS, Standing, until_deadline};
+use super::view::View;
 use crate::comparison::{Counts, find_short, take_turns};
 use crate::ports::{DecommissionControl, RaftProgress};
 use crate::rows::{Query, RangeRow, Rows};
@@ -31,95 +35,100 @@ const MARGIN: SignedDuration = SignedDuration::from_secs(1);
 
 type Control<'a> = Shared<BoxFuture<'a, Arc<dyn DecommissionControl>>>;
 
-impl Counter<'_> {
-    pub(super) async fn settle_suspicions(&mut self, control: Control<'_>) {
-        if self.next_round().is_none() {
-            return;
-        }
+/// Runs rounds until no suspicion is open, or the time is up.
+pub(super) async fn settle_suspicions(counter: &mut Counter<'_>, control: Control<'_>) {
+    if next_round(counter).is_none() {
+        return;
+    }
 
-        let usual_end = later(self.now(), self.effort.time_to_settle());
-        let is_patient = self.insists_on_any();
-        self.until = (!is_patient).then_some(usual_end);
-        self.round_trips_left = MOST_ROUND_TRIPS;
-        // A node counts as of its own clock, so one that is behind always lacks the newest rows.
-        let least_gap = self.read_max_offset().await.saturating_add(MARGIN);
+    let usual_time = counter.view.effort.time_to_settle();
+    let usual_end = later(counter.view.now(), usual_time);
+    let is_patient = counter.insists_on_any();
+    let limit = counter.view.limit((!is_patient).then_some(usual_time));
+    // A node counts as of its own clock, so one that is behind always lacks the newest rows.
+    let least_gap = read_max_offset(&counter.view, &limit).await.saturating_add(MARGIN);
 
-        while let Some(begin) = self.next_round()
-            && self.until.is_none_or(|until| later(begin, least_gap) < until)
-        {
-            self.ports.clock.sleep_until(begin).await;
-            self.run_round(least_gap, control.clone()).await;
-            if is_patient && self.now() >= usual_end {
-                self.give_up_vain_suspicions();
-            }
+    let mut settling = Settling { counter, limit, least_gap };
+    while let Some(begin) = next_round(settling.counter)
+        && settling.limit.lasts_beyond(later(begin, least_gap))
+    {
+        settling.sleep_until(begin).await;
+        settling.run_round(control.clone()).await;
+        if is_patient && settling.now() >= usual_end {
+            settling.give_up_vain_suspicions();
         }
+    }
+}
+
+fn next_round(counter: &Counter<'_>) -> Option<Timestamp> {
+    let due = counter.standings.open_suspicions().map(|(_, suspicion)| suspicion.due).min()?;
+    (!counter.view.is_halted()).then(|| due.max(counter.view.now()))
+}
+
+async fn read_max_offset(view: &View<'_>, limit: &TimeLimit<'_>) -> SignedDuration {
+    let answer = limit.read(view.ports.facts.fetch(&view.obs.gateway, &Query::StartFlags)).await;
+    let rows = match answer.and_then(Result::ok).map(|answer| answer.rows) {
+        Some(Rows::StartFlags(rows)) => rows,
+        _ => Vec::new(),
+    };
+    let offsets = rows.iter().filter_map(|row| Some(row.flags.known()?.max_offset));
+    offsets.max().unwrap_or(SharedFlags::default().max_offset)
+}
+
+struct Settling<'c, 'a> {
+    counter: &'c mut Counter<'a>,
+    limit: TimeLimit<'a>,
+    /// The least time between the two counts of a range in one round.
+    least_gap: SignedDuration,
+}
+
+impl Settling<'_, '_> {
+    fn now(&self) -> Timestamp {
+        self.counter.view.now()
+    }
+
+    async fn sleep_until(&self, time: Timestamp) {
+        self.counter.view.ports.clock.sleep_until(time).await;
     }
 
     /// A further short replica of a node that has one changes no verdict. Only a person needs all their tables,
     /// and settling them would take six times as long as counting them.
     fn give_up_vain_suspicions(&mut self) {
-        let confirmed =
-            self.standings.values().filter_map(Standing::suspicion).flat_map(Suspicion::confirmed);
+        let effort = self.counter.view.effort;
+        let confirmed = self.counter.standings.suspicions().flat_map(|(_, suspicion)| suspicion.confirmed());
         let short_nodes = BTreeSet::from_iter(confirmed.map(|replica| replica.node));
 
         let is_vain = |suspicion: &Suspicion| {
             let adds_nothing = suspicion.open().all(|replica| short_nodes.contains(&replica.node));
-            suspicion.is_hopeless(self.now(), self.effort.time_to_settle())
-                || (adds_nothing && !self.effort.confirms_every_replica())
+            suspicion.is_hopeless(self.now(), effort.time_to_settle())
+                || (adds_nothing && !effort.confirms_every_replica())
         };
-        let vain = self.open_suspicions().filter(|(_, suspicion)| is_vain(suspicion));
+        let vain = self.counter.standings.open_suspicions().filter(|(_, suspicion)| is_vain(suspicion));
         for range in Vec::from_iter(vain.map(|(range, _)| range)) {
-            if let Some(suspicion) = self.suspicion_mut(range) {
+            if let Some(suspicion) = self.counter.standings.suspicion_mut(range) {
                 suspicion.is_given_up = true;
             }
         }
     }
 
-    fn next_round(&self) -> Option<Timestamp> {
-        let due = self.open_suspicions().map(|(_, suspicion)| suspicion.due).min()?;
-        (!self.is_halted()).then(|| due.max(self.now()))
-    }
-
-    fn open_suspicions(&self) -> impl Iterator<Item = (RangeId, &Suspicion)> {
-        let all = self.standings.iter().filter_map(|(range, standing)| Some((*range, standing.suspicion()?)));
-        all.filter(|(_, suspicion)| !suspicion.is_given_up && suspicion.open().next().is_some())
-    }
-
-    fn suspicion_mut(&mut self, range: RangeId) -> Option<&mut Suspicion> {
-        match self.standings.get_mut(&range)? {
-            Standing::Differs(suspicion) => Some(suspicion),
-            _ => None,
-        }
-    }
-
-    async fn read_max_offset(&self) -> SignedDuration {
-        let answer = self.read_in_time(self.ports.facts.fetch(&self.obs.gateway, &Query::StartFlags)).await;
-        let rows = match answer.and_then(Result::ok).map(|answer| answer.rows) {
-            Some(Rows::StartFlags(rows)) => rows,
-            _ => Vec::new(),
-        };
-        let offsets = rows.iter().filter_map(|row| Some(row.flags.known()?.max_offset));
-        offsets.max().unwrap_or(SharedFlags::default().max_offset)
-    }
-
-    async fn run_round(&mut self, least_gap: SignedDuration, control: Control<'_>) {
+    async fn run_round(&mut self, control: Control<'_>) {
         let began = self.now();
         let due = self.due_ranges();
         let reports = self.ask_leaders(&due, control).await;
-        self.observe_again().await;
+        self.counter.observe_again(&mut self.limit).await;
 
         let pass_began = self.now();
         let mut batches = Vec::new();
         let mut uncounted = due.as_slice();
         while self.now() < later(pass_began, LONGEST_PASS)
-            && let Some(batch) = self.begin_batch(&mut uncounted).await
+            && let Some(batch) = self.counter.begin_batch(&mut uncounted, &mut self.limit).await
         {
             let mut first_counts = Vec::new();
             for id in batch {
-                if let Some((report, Standing::Differs(suspicion))) =
-                    reports.get(id).zip(self.standings.get_mut(id))
+                if let Some(report) = reports.get(id)
+                    && let Some(suspicion) = self.counter.standings.suspicion_mut(*id)
                 {
-                    suspicion.note_report(report, &self.obs);
+                    suspicion.note_report(report, &self.counter.view.obs);
                 }
                 first_counts.extend(self.count_suspects(*id).await);
             }
@@ -128,13 +137,14 @@ impl Counter<'_> {
             }
         }
 
-        let gap = to_half_second(least_gap.max(self.now().duration_since(pass_began).min(LONGEST_PASS)));
+        let gap = to_half_second(self.least_gap.max(self.now().duration_since(pass_began).min(LONGEST_PASS)));
         for (first_counts, counted_at) in batches {
-            if self.is_halted() {
+            if self.counter.view.is_halted() {
                 return;
             }
-            self.ports.clock.sleep_until(later(counted_at, gap)).await;
-            self.count_afresh(&Vec::from_iter(first_counts.iter().map(|(range, _)| range.range_id))).await;
+            self.sleep_until(later(counted_at, gap)).await;
+            let ranges = Vec::from_iter(first_counts.iter().map(|(range, _)| range.range_id));
+            self.counter.count_afresh(&ranges, &mut self.limit).await;
             for (range, first) in first_counts {
                 self.finish_round(&range, &first, began).await;
             }
@@ -144,7 +154,9 @@ impl Counter<'_> {
     /// Returns the ranges whose round is due. Each suspected node comes early, in case the time runs out.
     fn due_ranges(&self) -> Vec<RangeId> {
         let now = self.now();
-        let due = BTreeMap::from_iter(self.open_suspicions().filter(|(_, suspicion)| suspicion.due <= now));
+        let due = BTreeMap::from_iter(
+            self.counter.standings.open_suspicions().filter(|(_, suspicion)| suspicion.due <= now),
+        );
 
         let replicas = due.values().flat_map(|suspicion| suspicion.open());
         let mut ranges = take_turns(replicas.map(|replica| (replica.node, replica.range)));
@@ -154,48 +166,55 @@ impl Counter<'_> {
 
     async fn count_suspects(&mut self, id: RangeId) -> Option<(RangeRow, Counts)> {
         // The table has been dropped, or the range merged into another.
-        let range = self.obs.range(id).cloned()?;
+        let range = self.counter.view.obs.range(id).cloned()?;
 
-        let mut needed = self.suspicion_mut(id)?.counted.clone();
-        needed.retain(|node| self.obs.nodes.get(node).is_some_and(|node| node.holds(&range)));
-        let counts = match self.choose_nodes(&range) {
-            Ok(nodes) if needed.iter().all(|node| nodes.contains(node)) => self.count(id, &nodes).await.ok(),
+        let mut needed = self.counter.standings.suspicion_mut(id)?.counted.clone();
+        needed.retain(|node| self.counter.view.obs.nodes.get(node).is_some_and(|node| node.holds(&range)));
+        let counts = match self.counter.choose_nodes(&range) {
+            Ok(nodes) if needed.iter().all(|node| nodes.contains(node)) => {
+                self.counter.count(id, &nodes, &mut self.limit).await.ok()
+            }
             _ => None,
         };
 
         if counts.is_none() {
             let now = self.now();
-            self.suspicion_mut(id)?.note_failure(now);
+            self.counter.standings.suspicion_mut(id)?.note_failure(now);
         }
         Some((range, counts?))
     }
 
     async fn finish_round(&mut self, range: &RangeRow, first: &Counts, began: Timestamp) {
         let nodes = Vec::from_iter(first.keys().copied());
-        let second = self.count(range.range_id, &nodes).await;
+        let second = self.counter.count(range.range_id, &nodes, &mut self.limit).await;
         let now = self.now();
-        let Some(suspicion) = self.suspicion_mut(range.range_id) else { return };
+        let Some(suspicion) = self.counter.standings.suspicion_mut(range.range_id) else { return };
 
         match second {
             Ok(second) => suspicion.note_round(find_short(range, first, &second), nodes, began),
             Err(_) => suspicion.note_failure(now),
         }
         if suspicion.is_refuted() {
-            self.standings.insert(range.range_id, Standing::Equal);
+            self.counter.standings.set(range.range_id, Standing::Equal);
         }
     }
 
     /// Asks the leaders of the `due` ranges how far the replicas have caught up. Omits a range in its first
     /// round, and one for which no leader answers.
     async fn ask_leaders(&self, due: &[RangeId], control: Control<'_>) -> BTreeMap<RangeId, RaftProgress> {
-        let lasting = self.open_suspicions().filter(|(_, suspicion)| suspicion.has_survived_a_round());
+        let lasting = self
+            .counter
+            .standings
+            .open_suspicions()
+            .filter(|(_, suspicion)| suspicion.has_survived_a_round());
         let ranges = Vec::from_iter(lasting.map(|(range, _)| range).filter(|range| due.contains(range)));
         if ranges.is_empty() {
             return BTreeMap::new();
         }
 
-        let addresses = Vec::from_iter(live_members(&self.obs).filter_map(|node| node.address.known()));
-        let patience = LEADERS_DEADLINE + self.round_trip * ROUND_TRIPS_TO_LEADER;
+        let addresses =
+            Vec::from_iter(live_members(&self.counter.view.obs).filter_map(|node| node.address.known()));
+        let patience = LEADERS_DEADLINE + self.counter.view.round_trip * ROUND_TRIPS_TO_LEADER;
         let asking = async {
             let control = control.await;
             let deadline = patience.unsigned_abs();
@@ -203,7 +222,8 @@ impl Counter<'_> {
         };
 
         let until = later(self.now(), patience.saturating_mul(2));
-        let answers = until_deadline(self.ports, until, asking).await.unwrap_or_default();
+        let answers =
+            until_deadline(&*self.counter.view.ports.clock, until, asking).await.unwrap_or_default();
         let mut reports = Vec::from_iter(answers.into_iter().filter_map(|answer| answer.ok()?).flatten());
 
         // If two nodes claim to lead a range, the higher Raft term is the newer one, and wins in the map.

@@ -2,104 +2,112 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Counter, Skip, Standing};
-use crate::comparison::{Comparison, FailedCount, list_tables};
-use crate::topology::{RangeId, format_node_ids};
+use jiff::SignedDuration;
 
-impl Counter<'_> {
-    /// Sums up the results of all ranges: how many were compared, which replicas are short, and why the other
-    /// ranges were skipped.
-    pub(super) fn into_comparison(self, expiring: &BTreeSet<RangeId>) -> Comparison {
-        let mut comparison = Comparison { ranges: Some(self.standings.len()), ..Comparison::default() };
-        let mut skipped: BTreeMap<Skip, usize> = BTreeMap::new();
-        for (range, standing) in &self.standings {
-            if matches!(standing, Standing::Equal) && self.left_out.is_empty() {
-                comparison.equal.insert(*range);
-            }
-            if let Standing::Differs(suspicion) = standing {
-                comparison.short.extend(suspicion.confirmed().cloned());
-                comparison.suspected.extend(suspicion.open().cloned());
-            }
-            match standing.why_not_compared() {
-                Some(skip) => *skipped.entry(skip).or_default() += 1,
-                None => comparison.compared += 1,
-            }
+use super::count::Counter;
+use super::limit::until_deadline;
+use super::standings::{Skip, Standing};
+use super::view::View;
+use crate::comparison::{Comparison, FailedCount, list_tables, series_ranges};
+use crate::rows::{Query, RangeRow, Rows};
+use crate::topology::{RangeId, format_node_ids};
+use crate::util::time::later;
+
+const RETENTIONS_DEADLINE: SignedDuration = SignedDuration::from_secs(2);
+
+/// Says how many ranges were compared, which replicas are short, and why the other ranges were skipped.
+pub(super) async fn sum_up(counter: Counter<'_>) -> Comparison {
+    let Counter { view, standings, gaps, .. } = &counter;
+
+    let mut comparison = Comparison { ranges: Some(standings.len()), ..Comparison::default() };
+    let mut skipped: BTreeMap<Skip, usize> = BTreeMap::new();
+    for (range, standing) in standings.iter() {
+        if matches!(standing, Standing::Equal) && gaps.left_out.is_empty() {
+            comparison.equal.insert(range);
         }
+        if let Standing::Differs(suspicion) = standing {
+            comparison.short.extend(suspicion.confirmed().cloned());
+            comparison.suspected.extend(suspicion.open().cloned());
+        }
+        match standing.why_not_compared() {
+            Some(skip) => *skipped.entry(skip).or_default() += 1,
+            None => comparison.compared += 1,
+        }
+    }
+
+    if !view.is_halted() && standings.suspicions().next().is_some() {
+        let expiring = read_expiring_ranges(view).await;
         for replica in &mut comparison.short {
             replica.has_retention = expiring.contains(&replica.range);
         }
-
-        let mut failed = self.failed_counts();
-        for (skip, ranges) in &skipped {
-            comparison.not_compared.push(format!("{ranges} not compared: {}", self.explain(*skip, &failed)));
-        }
-        if !skipped.contains_key(&Skip::Halted) {
-            comparison.not_compared.extend(self.halted_by.clone());
-        }
-        if !self.left_out.is_empty() {
-            let nodes = format_node_ids(&Vec::from_iter(self.left_out.iter().copied()));
-            comparison
-                .not_compared
-                .push(format!("not counted, because down or needed for a quorum: {nodes}"));
-        }
-
-        failed.retain(|count| self.insists_on(count.range));
-        Comparison {
-            failed,
-            crashes: self.crashes,
-            time_for_all: self.time_for_all,
-            cut_short_by: self.halted_by,
-            absent: self.absent,
-            ..comparison
-        }
     }
 
-    /// Returns the ranges that have no verdict because their last count has failed.
-    fn failed_counts(&self) -> Vec<FailedCount> {
-        let mut failed = Vec::new();
-        for (id, error) in &self.errors {
-            let why = self.standings.get(id).and_then(Standing::why_not_compared);
-            if matches!(why, Some(Skip::Failed | Skip::Unsettled))
-                && let Some(range) = self.obs.range(*id)
-            {
-                failed.push(FailedCount { range: *id, table: range.label(), error: error.clone() });
-            }
-        }
-        failed
+    let mut failed = failed_counts(&counter);
+    for (skip, ranges) in &skipped {
+        comparison.not_compared.push(format!("{ranges} not compared: {}", explain(*skip, &failed, view)));
+    }
+    if !skipped.contains_key(&Skip::Halted) {
+        comparison.not_compared.extend(view.halted_by.clone());
+    }
+    if !gaps.left_out.is_empty() {
+        let nodes = format_node_ids(&Vec::from_iter(gaps.left_out.iter().copied()));
+        comparison.not_compared.push(format!("not counted, because down or needed for a quorum: {nodes}"));
     }
 
-    fn explain(&self, skip: Skip, failed: &[FailedCount]) -> String {
-        let reason = match skip {
-            Skip::Unsettled => "their counts differed, and could not be settled in time",
-            Skip::Behind => "a replica has fewer rows, and is still catching up",
-            Skip::Failed => {
-                let tables = list_tables(failed.iter().map(|count| count.table.as_str()));
-                let error = failed.last().map_or("", |count| &count.error);
-                let consequence = if self.effort.precedes_proof() {
-                    ", and apply refuses unless it can count them"
-                } else {
-                    ""
-                };
-                return format!("in {tables}, {error}{consequence}");
-            }
-            Skip::Halted => self.halted_by.as_deref().unwrap_or_default(),
-            Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",
-            Skip::Unsupported => "that needs KWDB V3.0.1 or newer, and a source of facts that counts rows",
-            Skip::TooFewReplicas => "they have fewer than two live replicas",
-            Skip::NoTime => "the time did not allow it, so run status --rows to compare all",
-        };
-        reason.to_owned()
+    failed.retain(|count| counter.insists_on(count.range));
+    Comparison {
+        failed,
+        crashes: counter.view.crashes,
+        cut_short_by: counter.view.halted_by,
+        time_for_all: counter.gaps.time_for_all,
+        absent: counter.gaps.absent,
+        ..comparison
     }
 }
 
-impl Standing {
-    fn why_not_compared(&self) -> Option<Skip> {
-        match self {
-            Self::Equal => None,
-            Self::Differs(suspicion) if suspicion.confirmed().next().is_some() => None,
-            Self::Differs(suspicion) if suspicion.is_catching_up() => Some(Skip::Behind),
-            Self::Differs(_) => Some(Skip::Unsettled),
-            Self::Skipped(skip) => Some(*skip),
+async fn read_expiring_ranges(view: &View<'_>) -> BTreeSet<RangeId> {
+    let until = later(view.now(), RETENTIONS_DEADLINE + view.round_trip);
+    let fetch = view.ports.facts.fetch(&view.obs.gateway, &Query::Retentions);
+    let answer = until_deadline(&*view.ports.clock, until, fetch).await.and_then(Result::ok);
+    let Some(Rows::Retentions(tables)) = answer.map(|answer| answer.rows) else { return BTreeSet::new() };
+
+    let expires = |range: &&RangeRow| range.table_id.is_some_and(|table| tables.contains(&table));
+    series_ranges(&view.obs).filter(expires).map(|range| range.range_id).collect()
+}
+
+/// Returns the ranges that have no verdict because their last count has failed.
+fn failed_counts(counter: &Counter<'_>) -> Vec<FailedCount> {
+    let mut failed = Vec::new();
+    for (id, error) in &counter.gaps.errors {
+        let why = counter.standings.get(*id).and_then(Standing::why_not_compared);
+        if matches!(why, Some(Skip::Failed | Skip::Unsettled))
+            && let Some(range) = counter.view.obs.range(*id)
+        {
+            failed.push(FailedCount { range: *id, table: range.label(), error: error.clone() });
         }
     }
+    failed
+}
+
+fn explain(skip: Skip, failed: &[FailedCount], view: &View<'_>) -> String {
+    let reason = match skip {
+        Skip::Unsettled => "their counts differed, and could not be settled in time",
+        Skip::Behind => "a replica has fewer rows, and is still catching up",
+        Skip::Failed => {
+            let tables = list_tables(failed.iter().map(|count| count.table.as_str()));
+            let error = failed.last().map_or("", |count| &count.error);
+            let consequence = if view.effort.precedes_proof() {
+                ", and apply refuses unless it can count them"
+            } else {
+                ""
+            };
+            return format!("in {tables}, {error}{consequence}");
+        }
+        Skip::Halted => view.halted_by.as_deref().unwrap_or_default(),
+        Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",
+        Skip::Unsupported => "that needs KWDB V3.0.1 or newer, and a source of facts that counts rows",
+        Skip::TooFewReplicas => "they have fewer than two live replicas",
+        Skip::NoTime => "the time did not allow it, so run status --rows to compare all",
+    };
+    reason.to_owned()
 }

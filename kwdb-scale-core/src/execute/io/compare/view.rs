@@ -1,0 +1,141 @@
+//! What a comparison knows of the nodes and the ranges, and whether it may go on counting.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use jiff::{SignedDuration, Timestamp};
+
+use super::aftermath::{self, Aftermath};
+use super::limit::TimeLimit;
+use crate::comparison::{Crash, Effort, needed_for_quorum};
+use crate::execute::io::perform::{LONGEST_ROUND_TRIP, without_round_trip};
+use crate::execute::io::survey::survey;
+use crate::observation::Observation;
+use crate::ports::Ports;
+use crate::rows::Query;
+use crate::topology::{Address, NodeId, format_node_ids};
+
+const REPLICA_QUERIES: [Query; 4] = [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges];
+
+/// Yields the members that have gone down since the start. Only a proof watches them.
+type Watch<'a> = Shared<BoxFuture<'a, Vec<NodeId>>>;
+
+pub(super) struct View<'a> {
+    pub(super) ports: &'a Ports,
+    pub(super) effort: Effort,
+    pub(super) obs: Observation,
+    pub(super) round_trip: SignedDuration,
+    /// According to `obs`.
+    needed_for_quorum: BTreeSet<NodeId>,
+    watch: Watch<'a>,
+    /// The reason why nothing more is counted: a node may have crashed or be frozen.
+    pub(super) halted_by: Option<String>,
+    pub(super) crashes: Vec<Crash>,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn new(ports: &'a Ports, obs: &'a Observation, effort: Effort) -> Self {
+        let watch =
+            if effort.is_proof() { aftermath::await_fall(ports, obs).boxed() } else { pending().boxed() };
+        Self {
+            ports,
+            effort,
+            obs: obs.clone(),
+            round_trip: SignedDuration::ZERO,
+            needed_for_quorum: needed_for_quorum(obs),
+            watch: watch.shared(),
+            halted_by: None,
+            crashes: Vec::new(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.ports.clock.now()
+    }
+
+    pub(super) fn limit(&self, time: Option<SignedDuration>) -> TimeLimit<'a> {
+        TimeLimit::new(&*self.ports.clock, self.round_trip, time)
+    }
+
+    pub(super) fn watch(&self) -> Watch<'a> {
+        self.watch.clone()
+    }
+
+    /// A count can crash a damaged node, so it spares those that some range needs for its quorum.
+    pub(super) fn may_count(&self, node: NodeId) -> bool {
+        !self.effort.spares_quorum() || !self.needed_for_quorum.contains(&node)
+    }
+
+    pub(super) async fn measure_round_trip(&mut self, limit: &TimeLimit<'_>) {
+        let began = self.now();
+        if let Some(Ok(_)) = limit.read(self.ports.facts.fetch(&self.obs.gateway, &Query::Liveness)).await {
+            self.round_trip = self.now().duration_since(began).min(LONGEST_ROUND_TRIP);
+        }
+    }
+
+    /// Returns the server's share of the time that [`observe_replicas`] has taken.
+    pub(super) fn work_of_listing(&self, took: SignedDuration) -> SignedDuration {
+        without_round_trip(took, self.round_trip * REPLICA_QUERIES.len() as i32)
+    }
+
+    /// Reads the nodes and the ranges again. Keeps the earlier ones, and returns `false`, if that fails.
+    pub(super) async fn renew(&mut self, limit: &mut TimeLimit<'_>) -> bool {
+        limit.allow_round_trips(REPLICA_QUERIES.len() as i32);
+        let Some(Ok(obs)) = limit.read(observe_replicas(self.ports, &self.obs.gateway)).await else {
+            return false;
+        };
+
+        if self.effort.is_proof() {
+            self.halt_for_fallen(&aftermath::find_fallen(&self.obs, &obs));
+        }
+        self.needed_for_quorum = needed_for_quorum(&obs);
+        self.obs = obs;
+        true
+    }
+
+    pub(super) async fn halt_unless_up(&mut self, counted: &[NodeId]) {
+        match aftermath::watch(self.ports, &self.obs, counted, self.effort).await {
+            Aftermath::Unharmed { gateway } => self.obs.gateway = gateway,
+            Aftermath::WentDown(nodes) => {
+                self.halt(format!("{} went down during a count", format_node_ids(&nodes)));
+                self.crashes = Crash::of_all(&self.obs, &nodes);
+            }
+            Aftermath::Unknown => {
+                self.halt(format!("{} did not all answer after a count", format_node_ids(counted)));
+            }
+        }
+    }
+
+    pub(super) fn heed_watch(&mut self) {
+        let fallen = self.watch.peek().cloned().unwrap_or_default();
+        self.halt_for_fallen(&fallen);
+    }
+
+    fn halt_for_fallen(&mut self, fallen: &[NodeId]) {
+        if !fallen.is_empty() {
+            self.halt(format!("{} went down meanwhile", format_node_ids(fallen)));
+        }
+    }
+
+    /// Ends the counting. The first reason stands.
+    pub(super) fn halt(&mut self, why: String) {
+        self.halted_by.get_or_insert(why);
+    }
+
+    pub(super) fn is_halted(&self) -> bool {
+        self.halted_by.is_some()
+    }
+}
+
+/// Fails unless all queries succeed, because a range whose holders are unknown would look as if it had none.
+pub(super) async fn observe_replicas(ports: &Ports, gateway: &Address) -> Result<Observation, String> {
+    let obs = survey(&*ports.facts, gateway, REPLICA_QUERIES.into()).await;
+    let obs = obs.map_err(|error| format!("{gateway}: {}", error.chain()))?;
+
+    match obs.ranges.why_unknown().or(obs.membership.why_unknown()) {
+        Some(why) => Err(why.to_owned()),
+        None => Ok(obs),
+    }
+}
