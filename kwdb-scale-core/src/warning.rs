@@ -97,7 +97,7 @@ pub enum WarningKind {
     /// A node that was removed as gone is being recommissioned on its old store.
     NodeWasGone = 30,
     /// The comparison before the first copy was cut short, or a range could not be counted. So the operation
-    /// copies nothing.
+    /// copies nothing. If a member has cut it short by going down, the warning's `node` is that member.
     RowsNotCompared = 31,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.

@@ -8,8 +8,8 @@ use crate::rows::RangeRow;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
 
-/// A member that went down or restarted while its rows were counted. Its time-series files are probably
-/// damaged, so that each further count crashes it again, and so does each copy that it sends.
+/// A member that went down or restarted while its rows were counted, and had not drained. Its time-series files
+/// are probably damaged, so that each further count crashes it again, and so does each copy that it sends.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Crash {
@@ -60,7 +60,7 @@ impl Crash {
             "; it has the last live copy of some ranges, so copy the store, and change nothing in it"
         });
         cure.push_str(" (\"After a power cut\" in docs/failures.md)");
-        cure + "; if it went down for another reason, such as a reboot, it only needs to be up again"
+        cure + "; if it went down for another reason, such as its network, it only needs to be up again"
     }
 
     pub(crate) fn warning(&self) -> Warning {

@@ -66,7 +66,8 @@ pub struct Comparison {
     /// The replicas that had fewer rows in their last count, which could be neither confirmed nor refuted in
     /// time.
     pub suspected: Vec<ShortReplica>,
-    /// The members that went down while they were counted. The comparison has ended there.
+    /// The members that went down while they were counted, without a graceful stop. The comparison has ended
+    /// there.
     pub crashes: Vec<Crash>,
     /// The ranges whose count failed even when each replica was counted alone. A sample does not try that, and
     /// only has a line in [`not_compared`](Self::not_compared).
@@ -77,6 +78,9 @@ pub struct Comparison {
     /// The reason why it could not begin, or has ended early although it had time.
     #[serde(skip)]
     pub(crate) cut_short_by: Option<String>,
+    /// The members that have ended it, by shutting down or failing.
+    #[serde(skip)]
+    pub(crate) fallen: Vec<NodeId>,
     /// The nodes whose replicas were left out because they were down.
     #[serde(skip)]
     pub(crate) absent: BTreeSet<NodeId>,
@@ -178,7 +182,11 @@ impl Comparison {
             None if self.failed.is_empty() => return None,
             None => describe_failures(&self.failed),
         };
-        Some(Warning::new(WarningKind::RowsNotCompared, text))
+        let mut warning = Warning::new(WarningKind::RowsNotCompared, text);
+        if effort.is_proof() {
+            warning.node = self.fallen.first().copied();
+        }
+        Some(warning)
     }
 
     /// Says why a proof is no result. Returns `None` if it has reached its end, and for any other effort.

@@ -136,3 +136,71 @@ async fn torn_member_crashes_when_it_sends_a_copy() {
 
     assert!(!is_running(&plant.world, 2));
 }
+
+/// The members, and the times for which they stay off. n1 is the gateway.
+const REBOOTS: [(u16, Duration); 4] = [(1, Duration::ZERO), (1, MINUTE), (2, Duration::ZERO), (2, MINUTE)];
+
+#[tokio::test(start_paused = true)]
+async fn graceful_reboot_ends_a_start_and_is_no_crash() {
+    for (host, downtime) in REBOOTS {
+        let plant = Plant::with_members(3).await;
+        let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
+        slow_down_counts(&plant.world, Duration::from_secs(3));
+        reboot_at(&plant.world, host, plant.world.now() + MINUTE / 2, downtime);
+
+        let stopped = plant.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+
+        assert_eq!(stopped.reason(), Some(StopReason::Refused), "{stopped}");
+        let warnings = Vec::from_iter(stopped.warnings().iter().map(|warning| (warning.kind, warning.node)));
+        assert_eq!(warnings, [(WarningKind::RowsNotCompared, Some(NodeId(host.into())))], "{stopped}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn graceful_reboot_is_no_crash_for_a_sample_or_a_requested_comparison() {
+    for (host, downtime) in REBOOTS {
+        for is_sample in [true, false] {
+            let plant = Plant::with_members(3).await;
+            slow_down_counts(&plant.world, Duration::from_secs(4));
+            reboot_at(&plant.world, host, plant.world.now() + Duration::from_secs(2), downtime);
+
+            let rows = if is_sample {
+                plant.cluster.review(Change::add(["n9"])).await.unwrap().assessment.rows.unwrap()
+            } else {
+                plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison
+            };
+
+            assert_eq!(rows.crashes, [], "n{host}, {downtime:?}: {rows}");
+            assert!(!rows.are_all_equal());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_was_draining_before_the_count_is_not_blamed() {
+    let plant = Plant::with_members(4).await;
+    slow_down_counts(&plant.world, Duration::from_secs(3));
+    let address = SimHost::numbered(2).address;
+    plant.world.cluster().drain(&address).unwrap();
+    plant.world.advance(Duration::from_secs(5));
+    plant
+        .world
+        .at(plant.world.now() + Duration::from_secs(20), move |model| model.shutdown(&address).unwrap());
+
+    let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
+
+    assert_eq!(rows.crashes, [], "{rows}");
+    assert!(!rows.are_all_equal());
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_member_is_still_blamed_after_an_earlier_graceful_reboot() {
+    let plant = Plant::with_members(4).await;
+    reboot_at(&plant.world, 2, plant.world.now(), Duration::ZERO);
+    plant.world.advance(MINUTE);
+    plant.world.cluster().tear_files(NodeId(2));
+
+    let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
+
+    assert_eq!(Vec::from_iter(rows.crashes.iter().map(|crash| crash.node)), [NodeId(2)]);
+}

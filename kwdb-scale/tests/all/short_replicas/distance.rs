@@ -20,7 +20,10 @@ async fn far_from(plant: &Plant, source: Source) -> (Cluster, Arc<AtomicUsize>) 
     let round_trips = Arc::new(AtomicUsize::new(0));
     let counter = round_trips.clone();
     let cluster = plant.cluster_with_answers(move |_, answer| {
-        counter.fetch_add(1, Ordering::Relaxed);
+        // The watch over the members runs beside the counts, so nothing waits for its round trips.
+        if !matches!(answer, Ok(Answer { rows: Rows::Liveness(_) | Rows::Nodes(_), .. })) {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
         world.advance(Duration::from_millis(300));
         match &answer {
             Ok(Answer { rows: Rows::RowCounts(rows), .. })

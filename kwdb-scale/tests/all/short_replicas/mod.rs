@@ -191,6 +191,21 @@ pub(crate) async fn crash_once_a_node_has_joined(world: &World, cluster: &Cluste
     cluster.simulate_crash().await;
 }
 
+/// Stops the node of a host with SIGTERM at a time, and starts it again `downtime` after its exit.
+pub(crate) fn reboot_at(world: &World, host: u16, at: jiff::Timestamp, downtime: Duration) {
+    const LONGEST_DRAIN: Duration = Duration::from_secs(5);
+
+    let address = SimHost::numbered(host).address;
+    world.at(at, move |model| assert!(model.stop_node(&address)));
+    restart_at(world, host, at + LONGEST_DRAIN + downtime);
+}
+
+pub(crate) fn restart_at(world: &World, host: u16, at: jiff::Timestamp) {
+    let members = Vec::from_iter((1..=3).map(|n| SimHost::numbered(n).address));
+    let start = SimHost::numbered(host).node_start(StartMode::MultiReplica, members);
+    world.at(at, move |model| assert!(model.start_node(start).is_ok()));
+}
+
 pub(crate) fn is_running(world: &World, node: u16) -> bool {
     world.cluster().rows(&SimHost::numbered(node).address, &Query::Cluster).is_ok()
 }

@@ -2,8 +2,11 @@
 //!
 //! A node that does not answer us may only be cut off from this machine. So the members decide, and they need
 //! up to 15 s to see that its liveness has expired.
+//!
+//! A graceful stop is no crash. It sets `draining` in the node's liveness record, and only the first heartbeat of
+//! the next process clears that. So the members are watched all the time, or a quick restart would hide it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};
@@ -33,9 +36,18 @@ pub(super) enum Aftermath {
     Unharmed {
         gateway: Address,
     },
+    /// These nodes are being shut down gracefully, and the other counted ones are up.
+    Drained(Vec<NodeId>),
     WentDown(Vec<NodeId>),
     /// This machine may be cut off from the cluster.
     Unknown,
+}
+
+/// The members that have left since the start of a comparison.
+#[derive(Clone)]
+pub(super) enum Fall {
+    Drained(Vec<NodeId>),
+    DownOrRestarted(Vec<NodeId>),
 }
 
 /// The answers of the members that were live before the count.
@@ -55,25 +67,32 @@ pub(super) async fn watch(
     let began = ports.clock.now();
     let patience = if effort.is_proof() { PATIENCE_FOR_ALL } else { PATIENCE };
     let mut first_expirations = BTreeMap::new();
+    let mut drained = BTreeSet::new();
     loop {
         let views = Views::read(ports, live_members(before).collect()).await;
-        let went_down = views.find_restarted_or_down(before, counted);
+        drained.extend(views.find_drained(before).into_iter().filter(|node| counted.contains(node)));
+        let suspects = Vec::from_iter(counted.iter().copied().filter(|node| !drained.contains(node)));
+
+        let went_down = views.find_restarted_or_down(before, &suspects);
         if !went_down.is_empty() {
             return Aftermath::WentDown(went_down);
         }
 
         // A silent node is up if it renews its liveness.
         let mut are_all_up = true;
-        for node in counted.iter().filter(|node| views.silent.contains_key(node)) {
+        for node in suspects.iter().filter(|node| views.silent.contains_key(node)) {
             let expiration = views.latest_expiration(*node);
             are_all_up &= expiration.is_some_and(|now| now > *first_expirations.entry(*node).or_insert(now));
+        }
+        if are_all_up && !drained.is_empty() {
+            return Aftermath::Drained(Vec::from_iter(drained));
         }
         if are_all_up && let Some(gateway) = views.choose_gateway(&before.gateway) {
             return Aftermath::Unharmed { gateway };
         }
 
         let waited = ports.clock.now().duration_since(began);
-        match views.judge_silence(counted) {
+        match views.judge_silence(&suspects) {
             Aftermath::WentDown(ended) if waited >= PATIENCE => return Aftermath::WentDown(ended),
             _ if waited >= patience => return Aftermath::Unknown,
             _ => ports.clock.sleep_until(later(ports.clock.now(), PAUSE)).await,
@@ -81,9 +100,9 @@ pub(super) async fn watch(
     }
 }
 
-/// Waits until a member sees that one of those that were live `before` is down or has restarted, and returns
-/// those. Does not ask the gateway, whose connection is busy with the counts.
-pub(super) async fn await_fall(ports: &Ports, before: &Observation) -> Vec<NodeId> {
+/// Waits until a member sees that one of those that were live `before` has begun to drain. For a proof, also
+/// waits for one that is down or has restarted. Does not ask the gateway, whose connection is busy with the counts.
+pub(super) async fn await_fall(ports: &Ports, before: &Observation, effort: Effort) -> Fall {
     loop {
         await_time(&*ports.clock, later(ports.clock.now(), WATCH_INTERVAL)).await;
         yield_now().await;
@@ -91,10 +110,18 @@ pub(super) async fn await_fall(ports: &Ports, before: &Observation) -> Vec<NodeI
         let others = live_members(before).filter(|node| node.sql_address.known() != Some(&before.gateway));
         let views = Views::read(ports, others.collect()).await;
 
+        let drained = views.find_drained(before);
+        if !drained.is_empty() {
+            return Fall::Drained(drained);
+        }
+        if !effort.is_proof() {
+            continue;
+        }
+
         // A member that is cut off sees all others down, so the view with the fewest is the right one.
         let sightings = views.seen.values().map(|view| find_fallen(before, view));
         if let Some(fallen) = sightings.filter(|fallen| !fallen.is_empty()).min_by_key(Vec::len) {
-            return fallen;
+            return Fall::DownOrRestarted(fallen);
         }
     }
 }
@@ -110,6 +137,10 @@ pub(super) fn find_fallen(before: &Observation, view: &Observation) -> Vec<NodeI
 
 pub(super) fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
     obs.nodes.values().filter(|node| node.is_available == Fact::Known(true))
+}
+
+pub(super) fn is_draining(node: &Node) -> bool {
+    node.draining == Fact::Known(true)
 }
 
 fn has_restarted(before: &Node, seen: &Node) -> bool {
@@ -136,6 +167,14 @@ impl Views {
 
     fn sightings(&self, node: NodeId) -> impl Iterator<Item = (&Observation, &Node)> {
         self.seen.values().filter_map(move |view| Some((view, view.nodes.get(&node)?)))
+    }
+
+    /// Returns the members that have begun to drain since `before`.
+    fn find_drained(&self, before: &Observation) -> Vec<NodeId> {
+        let serving =
+            live_members(before).filter(|node| node.class == NodeClass::Member && !is_draining(node));
+        let has_drained = |node: &NodeId| self.sightings(*node).any(|(_, seen)| is_draining(seen));
+        serving.map(|node| node.id).filter(has_drained).collect()
     }
 
     fn latest_expiration(&self, node: NodeId) -> Option<Timestamp> {

@@ -177,7 +177,8 @@ impl<'c, 'a> Pass<'c, 'a> {
         {
             let view = &mut self.counter.view;
             if view.now() >= until {
-                return view.halt(format!("{node} is missing in the gossip of {}", view.obs.gateway));
+                return view
+                    .halt_for(vec![node], &format!("is missing in the gossip of {}", view.obs.gateway));
             }
             view.ports.clock.sleep_until(later(view.now(), GOSSIP_PAUSE)).await;
             self.counter.observe_again(&mut self.limit).await;

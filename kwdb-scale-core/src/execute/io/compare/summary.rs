@@ -59,6 +59,7 @@ pub(super) async fn sum_up(counter: Counter<'_>) -> Comparison {
         failed,
         crashes: counter.view.crashes,
         cut_short_by: counter.view.halted_by,
+        fallen: counter.view.fallen,
         time_for_all: counter.gaps.time_for_all,
         absent: counter.gaps.absent,
         ..comparison

@@ -1,13 +1,12 @@
 //! What a comparison knows of the nodes and the ranges, and whether it may go on counting.
 
 use std::collections::BTreeSet;
-use std::future::pending;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use jiff::{SignedDuration, Timestamp};
 
-use super::aftermath::{self, Aftermath};
+use super::aftermath::{self, Aftermath, Fall, is_draining};
 use super::limit::TimeLimit;
 use crate::comparison::{Crash, Effort, needed_for_quorum};
 use crate::execute::io::perform::{LONGEST_ROUND_TRIP, without_round_trip};
@@ -18,9 +17,9 @@ use crate::rows::Query;
 use crate::topology::{Address, NodeId, format_node_ids};
 
 const REPLICA_QUERIES: [Query; 4] = [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges];
+const WAS_SHUT_DOWN: &str = "began to shut down meanwhile";
 
-/// Yields the members that have gone down since the start. Only a proof watches them.
-type Watch<'a> = Shared<BoxFuture<'a, Vec<NodeId>>>;
+type Watch<'a> = Shared<BoxFuture<'a, Fall>>;
 
 pub(super) struct View<'a> {
     pub(super) ports: &'a Ports,
@@ -32,21 +31,22 @@ pub(super) struct View<'a> {
     watch: Watch<'a>,
     /// The reason why nothing more is counted: a node may have crashed or be frozen.
     pub(super) halted_by: Option<String>,
+    /// The members whose stop, restart or failure is that reason.
+    pub(super) fallen: Vec<NodeId>,
     pub(super) crashes: Vec<Crash>,
 }
 
 impl<'a> View<'a> {
     pub(super) fn new(ports: &'a Ports, obs: &'a Observation, effort: Effort) -> Self {
-        let watch =
-            if effort.is_proof() { aftermath::await_fall(ports, obs).boxed() } else { pending().boxed() };
         Self {
             ports,
             effort,
             obs: obs.clone(),
             round_trip: SignedDuration::ZERO,
             needed_for_quorum: needed_for_quorum(obs),
-            watch: watch.shared(),
+            watch: aftermath::await_fall(ports, obs, effort).boxed().shared(),
             halted_by: None,
+            fallen: Vec::new(),
             crashes: Vec::new(),
         }
     }
@@ -88,7 +88,7 @@ impl<'a> View<'a> {
         };
 
         if self.effort.is_proof() {
-            self.halt_for_fallen(&aftermath::find_fallen(&self.obs, &obs));
+            self.halt_for(aftermath::find_fallen(&self.obs, &obs), "went down meanwhile");
         }
         self.needed_for_quorum = needed_for_quorum(&obs);
         self.obs = obs;
@@ -98,24 +98,43 @@ impl<'a> View<'a> {
     pub(super) async fn halt_unless_up(&mut self, counted: &[NodeId]) {
         match aftermath::watch(self.ports, &self.obs, counted, self.effort).await {
             Aftermath::Unharmed { gateway } => self.obs.gateway = gateway,
-            Aftermath::WentDown(nodes) => {
-                self.halt(format!("{} went down during a count", format_node_ids(&nodes)));
-                self.crashes = Crash::of_all(&self.obs, &nodes);
-            }
+            Aftermath::Drained(nodes) => self.halt_for(nodes, WAS_SHUT_DOWN),
+            Aftermath::WentDown(nodes) => self.halt_for_crashes(nodes),
             Aftermath::Unknown => {
                 self.halt(format!("{} did not all answer after a count", format_node_ids(counted)));
             }
         }
     }
 
-    pub(super) fn heed_watch(&mut self) {
-        let fallen = self.watch.peek().cloned().unwrap_or_default();
-        self.halt_for_fallen(&fallen);
+    /// Blames the count for each of the `nodes` that is not known to have drained first.
+    fn halt_for_crashes(&mut self, nodes: Vec<NodeId>) {
+        let crashed = Vec::from_iter(nodes.iter().copied().filter(|node| !self.has_drained(*node)));
+
+        if crashed.is_empty() {
+            return self.halt_for(nodes, WAS_SHUT_DOWN);
+        }
+        self.crashes = Crash::of_all(&self.obs, &crashed);
+        self.halt_for(crashed, "went down during a count");
     }
 
-    fn halt_for_fallen(&mut self, fallen: &[NodeId]) {
-        if !fallen.is_empty() {
-            self.halt(format!("{} went down meanwhile", format_node_ids(fallen)));
+    fn has_drained(&self, node: NodeId) -> bool {
+        let was_watched = matches!(self.watch.peek(), Some(Fall::Drained(nodes)) if nodes.contains(&node));
+        was_watched || self.obs.nodes.get(&node).is_some_and(is_draining)
+    }
+
+    pub(super) fn heed_watch(&mut self) {
+        match self.watch.peek().cloned() {
+            Some(Fall::Drained(nodes)) => self.halt_for(nodes, WAS_SHUT_DOWN),
+            Some(Fall::DownOrRestarted(nodes)) => self.halt_for(nodes, "went down meanwhile"),
+            None => {}
+        }
+    }
+
+    /// Does nothing without `nodes`.
+    pub(super) fn halt_for(&mut self, nodes: Vec<NodeId>, what_happened: &str) {
+        if !nodes.is_empty() && !self.is_halted() {
+            self.halt(format!("{} {what_happened}", format_node_ids(&nodes)));
+            self.fallen = nodes;
         }
     }
 
