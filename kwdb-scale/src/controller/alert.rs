@@ -136,7 +136,8 @@ pub enum Alert {
         token: String,
     },
     /// A member went down while its rows were counted. While it is up, this controller begins no change,
-    /// because that would count it again.
+    /// because that would count it again. The alert clears by itself if the member is live again without a
+    /// restart.
     #[non_exhaustive]
     CountCrashed {
         /// The member.
@@ -153,6 +154,19 @@ pub enum Alert {
         host: Option<HostName>,
         /// What is wrong with it. Its host is not asked.
         diagnosis: Diagnosis,
+    },
+    /// A node is lost, but its repair would count the rows of a member that has the alert
+    /// [`CountCrashed`](Self::CountCrashed).
+    #[non_exhaustive]
+    RepairHeldBack {
+        /// The lost node.
+        node: NodeId,
+        /// Its host, if that is configured.
+        host: Option<HostName>,
+        /// The member that a count has crashed.
+        crashed: NodeId,
+        /// The token of that member's alert. Its release lets the repair begin.
+        token: String,
     },
 }
 
@@ -190,6 +204,7 @@ impl Alert {
             Self::ZoneMajority { .. } => "zone-majority",
             Self::CountCrashed { .. } => "count-crashed",
             Self::Irreplaceable { .. } => "irreplaceable",
+            Self::RepairHeldBack { .. } => "repair-held-back",
         }
     }
 
@@ -235,6 +250,7 @@ impl Alert {
             | Self::Decommissioning(node)
             | Self::CountCrashed { node, .. }
             | Self::Irreplaceable { node, .. }
+            | Self::RepairHeldBack { node, .. }
             | Self::Down { node, .. } => node.0.to_string(),
             Self::NoFence(host)
             | Self::NoSpare(host)
@@ -347,6 +363,12 @@ impl fmt::Display for Alert {
                 f,
                 "{node} went down while its rows were counted, so no change begins while it is up; follow \"After a \
                  power cut\" in docs/failures.md, and then have your service release the token {token}"
+            ),
+            Self::RepairHeldBack { node, host, crashed, token } => write!(
+                f,
+                "{} is lost, but its repair would count the rows of {crashed}, which a count has crashed; deal with \
+                 {crashed} first, and then have your service release the token {token}",
+                name_with_host(*node, host.as_ref())
             ),
             Self::FenceFailed(host) => write!(
                 f,

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{HostName, Locality, NodeClass, NodeId};
-use kwdb_scale_core::warning::WarningKind;
+use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use super::downtime::{Downtime, LoneOutages};
 use super::limits::later;
@@ -46,6 +46,7 @@ pub(super) struct Memory {
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<FailureStreak>,
     pub(super) stopped_by_count: Option<StopByCount>,
+    pub(super) counted_processes: BTreeMap<NodeId, CountedProcess>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
     pub(super) members_alert: Option<Alert>,
     pub(super) raised: Vec<Alert>,
@@ -62,11 +63,22 @@ pub(super) struct StopByCount {
 impl StopByCount {
     pub(super) fn of(stopped: &Stopped) -> Option<Self> {
         let has_warning = |kind| stopped.warnings().iter().any(|warning| warning.kind == kind);
-        let has_failed = has_warning(WarningKind::RowsNotCompared);
-        let is_by_count =
-            has_failed || has_warning(WarningKind::CountCrashed) || has_warning(WarningKind::RowsUnsettled);
-        is_by_count.then(|| Self { operation: stopped.id().to_owned(), has_failed })
+        let kinds = [WarningKind::RowsNotCompared, WarningKind::CountCrashed, WarningKind::RowsUnsettled];
+        let has_failed = stopped.warnings().iter().any(is_of_failed_counts);
+        kinds.into_iter().any(has_warning).then(|| Self { operation: stopped.id().to_owned(), has_failed })
     }
+}
+
+/// A comparison that a member's reboot has ended names that member. The next one may well succeed.
+pub(super) fn is_of_failed_counts(warning: &Warning) -> bool {
+    warning.kind == WarningKind::RowsNotCompared && warning.node.is_none()
+}
+
+/// The process of a member that seemed to crash under a count.
+#[derive(Debug)]
+pub(super) struct CountedProcess {
+    pub(super) started_at: Timestamp,
+    pub(super) reported_at: Timestamp,
 }
 
 /// One period for which a node is down. A single heartbeat ends it, even if no round sees the node live.

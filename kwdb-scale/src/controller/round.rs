@@ -4,13 +4,14 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::End;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::NodeId;
-use kwdb_scale_core::warning::WarningKind;
+use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use super::appraisal::Appraisal;
 use super::limits::later;
-use super::memory::{StopByCount, only_death};
+use super::memory::{CountedProcess, StopByCount, is_of_failed_counts, only_death};
 use super::{Alert, Controller, Decision, Report, Wait};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
@@ -133,10 +134,10 @@ impl Controller {
         };
         let started = starting.await;
         for crash in rows.get().iter().flat_map(|comparison| &comparison.crashes) {
-            self.report_crash(crash.node);
+            self.report_crash(crash.node, &appraisal.observation);
         }
         let result = match started {
-            Ok(operation) => Box::pin(self.follow(&operation, decision)).await,
+            Ok(operation) => Box::pin(self.follow(&operation, appraisal)).await,
             Err(error) => Err(error),
         };
 
@@ -151,15 +152,23 @@ impl Controller {
         result
     }
 
-    /// Raises the alert now, because the crash may have taken the quorum that the next round needs.
-    fn report_crash(&mut self, node: NodeId) {
+    /// Raises the alert now, because the crash may have taken the quorum that the next round needs. `before`
+    /// precedes the count, because a later observation could show a restarted process.
+    fn report_crash(&mut self, node: NodeId, before: &Observation) {
+        if let Some(&started_at) = before.nodes.get(&node).and_then(|node| node.started_at.known()) {
+            self.memory
+                .counted_processes
+                .insert(node, CountedProcess { started_at, reported_at: self.now() });
+        }
+
         let token = format!("count-crashed-{}-{}", node.0, self.cluster.ports().clock.now().as_second());
         self.reporter.raise(&mut self.memory.raised, Alert::CountCrashed { node, token });
     }
 
     /// Reports the events of an operation, and keeps watching the cluster. Fails if the operation is refused
     /// or yields.
-    async fn follow(&mut self, operation: &Operation, action: &Decision) -> Result<(), Error> {
+    async fn follow(&mut self, operation: &Operation, appraisal: &Appraisal) -> Result<(), Error> {
+        let action = &appraisal.conclusion.decision;
         let interval = self.limits.interval;
         let mut events = operation.events();
         let mut next_appraisal = later(self.now(), interval);
@@ -169,7 +178,7 @@ impl Controller {
                 Ok(Some(event)) => {
                     let crash = event.warning().filter(|warning| warning.kind == WarningKind::CountCrashed);
                     if let Some(node) = crash.and_then(|warning| warning.node) {
-                        self.report_crash(node);
+                        self.report_crash(node, &appraisal.observation);
                     }
                     self.reporter.report(Report::Event(Box::new(event)));
                 }
@@ -198,8 +207,9 @@ impl Controller {
         {
             // Only a person can mend the rows. After any other change of the cluster, a new plan may well
             // succeed.
-            let is_of_rows = |kind| matches!(kind, WarningKind::ShortReplica | WarningKind::RowsNotCompared);
-            let needs_person = stopped.warnings().iter().any(|warning| is_of_rows(warning.kind));
+            let is_of_rows =
+                |warning: &Warning| warning.kind == WarningKind::ShortReplica || is_of_failed_counts(warning);
+            let needs_person = stopped.warnings().iter().any(is_of_rows);
             let kind = if needs_person { PortErrorKind::Denied } else { PortErrorKind::Unreachable };
 
             let error = PortError::new(kind, stopped.to_string()).with_tag(ErrorReason::OperationRefused);

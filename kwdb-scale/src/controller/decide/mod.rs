@@ -166,6 +166,8 @@ impl Situation<'_> {
         alerts.extend(self.zone_majority());
         alerts.extend(self.stuck_operation());
         alerts.extend(self.crashes().cloned());
+        let held_back = self.repair_held_back(&needs.on_nodes);
+        alerts.extend(held_back.clone());
 
         let failing = self.still_failing(needs);
         alerts.extend(failing.iter().filter_map(|action| self.memory.failure_of(Some(action))?.alert()));
@@ -174,8 +176,8 @@ impl Situation<'_> {
         }
 
         // Last come the alerts for nodes that stay down. A repair that is due makes those needless, unless it
-        // cannot begin because another operation runs.
-        let is_repair_blocked = needs.is_running && needs.on_nodes.is_action();
+        // cannot begin because it is held back or another operation runs.
+        let is_repair_blocked = held_back.is_some() || (needs.is_running && needs.on_nodes.is_action());
         let on_nodes = if is_repair_blocked { &Decision::Wait(Wait::Running) } else { &needs.on_nodes };
         alerts.extend(self.alerts_for_silence(on_nodes, &alerts));
         alerts

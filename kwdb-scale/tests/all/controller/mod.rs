@@ -4,6 +4,7 @@ mod down;
 mod fence;
 mod idle;
 mod members;
+mod reboots;
 mod repairs;
 mod rows;
 mod service;

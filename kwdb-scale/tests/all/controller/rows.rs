@@ -15,7 +15,7 @@ async fn scene_with_time_series() -> Scene {
 }
 
 impl Scene {
-    fn crash_alert(&self) -> Option<(NodeId, String)> {
+    pub(super) fn crash_alert(&self) -> Option<(NodeId, String)> {
         self.controller.alerts().iter().find_map(|alert| match alert {
             Alert::CountCrashed { node, token, .. } => Some((*node, token.clone())),
             _ => None,
