@@ -38,7 +38,8 @@ impl Crash {
         crashes
     }
 
-    pub(crate) fn describe(&self) -> String {
+    #[doc(hidden)]
+    pub fn describe(&self) -> String {
         format!(
             "{} went down while its rows were counted; if its time-series files are damaged, each count and each \
              copy crashes it",
@@ -46,7 +47,8 @@ impl Crash {
         )
     }
 
-    pub(crate) fn cure(&self) -> String {
+    #[doc(hidden)]
+    pub fn cure(&self) -> String {
         let mut cure = String::from(if self.may_stay_off {
             "read logs/TsEngine.log in its store; you may leave it off and replace it with --gone, and keep its store"
         } else {

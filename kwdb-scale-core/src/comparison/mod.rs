@@ -84,6 +84,9 @@ pub struct Comparison {
     /// The nodes whose replicas were left out because they were down.
     #[serde(skip)]
     pub(crate) absent: BTreeSet<NodeId>,
+    /// `true` if something was left out that a later comparison could reach.
+    #[serde(skip)]
+    pub(crate) has_passing_gap: bool,
     /// Empty if a node was left out.
     #[serde(skip)]
     pub(crate) equal: BTreeSet<RangeId>,
@@ -127,7 +130,20 @@ impl Comparison {
     pub(crate) fn not_begun(why: impl Into<String>, earlier: Option<&Self>) -> Self {
         let suspected = earlier.into_iter().flat_map(Self::differing).cloned().collect();
         let why = why.into();
-        Self { not_compared: vec![why.clone()], suspected, cut_short_by: Some(why), ..Self::default() }
+        Self {
+            not_compared: vec![why.clone()],
+            suspected,
+            cut_short_by: Some(why),
+            has_passing_gap: true,
+            ..Self::default()
+        }
+    }
+
+    /// Returns `true` if a later comparison could reach something that this one has left out. None can if rows
+    /// cannot be counted here, or if a zone gives its ranges too few replicas.
+    #[doc(hidden)]
+    pub fn may_reach_more_later(&self) -> bool {
+        self.has_passing_gap
     }
 
     /// Returns `true` if every replica of every time-series range was compared, and none is short.

@@ -1,20 +1,28 @@
 //! Finds out whether the disks of a node that was removed as gone may have rows that the cluster lacks.
 
+use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
-use kwdb_scale_core::comparison::{EXTENT_CHECK, Effort};
-use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::comparison::{Comparison, EXTENT_CHECK, Effort};
+use kwdb_scale_core::details::Details;
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::safety::{Answer, Question};
-use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_core::topology::{NodeClass, NodeId, format_node_ids};
 use kwdb_scale_core::warning::WarningKind;
 
+use super::{Untested, note_once};
 use crate::cluster::Cluster;
 use crate::history::{History, Past, Why};
 use crate::rows::OnProgress;
+
+const ASK_AGAIN: SignedDuration = SignedDuration::from_mins(1);
 
 /// What a repair knows of the rows of the survivors. The variants go from good to bad, and the worst
 /// repair of a node decides.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 enum Evidence {
+    /// The node was not removed by a repair.
+    None,
     AllAgreed,
     Uncounted,
     Sampled,
@@ -38,87 +46,134 @@ impl Evidence {
         }
     }
 
-    fn about(node: NodeId, history: &History) -> Option<Self> {
-        history.operations().filter(|past| past.ledger().plan.gone().contains(&node)).map(Self::of).max()
+    fn about(node: &Node, history: &History) -> Self {
+        let repairs = history.operations().filter(|past| past.ledger().plan.gone().contains(&node.id));
+        if let Some(worst) = repairs.map(Self::of).max() {
+            return worst;
+        }
+
+        // A node that has died may have been removed by hand, or with journals that are elsewhere or damaged.
+        let has_left_alive = node.draining == Fact::Known(true)
+            || history.operations().any(|past| past.ledger().marked.contains(&node.id));
+        if has_left_alive { Self::None } else { Self::Uncounted }
+    }
+}
+
+/// Tells the checks of a plan which old stores it must not delete.
+pub(crate) fn add_fuller_copies(details: &mut Details, observation: &Observation, history: &History) {
+    for node in observation.of_class(NodeClass::Removed) {
+        match Evidence::about(node, history) {
+            Evidence::None | Evidence::AllAgreed => {}
+            Evidence::Short => drop(details.fuller_copies.insert(node.id)),
+            _ => drop(details.uncompared.insert(node.id)),
+        }
     }
 }
 
 impl Cluster {
-    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows. Says so if that
-    /// is unknown.
+    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows, and to each for
+    /// which that is unknown for now. If no later try could tell, the rows are `untested`.
     pub(super) async fn look_for_fuller_copies(
         &self,
         answer: &mut Answer,
-        nodes: &[NodeId],
+        untested: &mut Vec<Untested>,
         observation: &Observation,
         on_progress: OnProgress<'_>,
     ) {
         if !observation.has_series() {
             return;
         }
-        let Some(cluster) = observation.cluster_id.known() else { return };
-        let history = match self.history_of(cluster).await {
-            Ok(history) => self.with_running(history).await,
-            Err(error) => {
-                return answer.evidence.push(format!(
-                    "it is unknown whether a repair has found short replicas, and so needs these disks: {error}"
-                ));
-            }
+        let history = match self.history_with_running(observation).await {
+            Ok(history) => history,
+            Err(why) if answer.is_yes() => return answer.objections.push(unknown_history_objection(&why)),
+            Err(_) => return,
         };
 
         let mut sampled = Vec::new();
-        for node in nodes {
-            match Evidence::about(*node, &history) {
-                None | Some(Evidence::AllAgreed) => {}
-                Some(Evidence::Uncounted) => {
-                    answer
-                        .evidence
-                        .push(caveat(&format!("no rows were counted before the repair of {node}")));
-                }
-                Some(Evidence::Sampled) => sampled.push(*node),
-                Some(Evidence::SampledAndRunning) => answer.objections.push(running_repair_objection(*node)),
-                Some(Evidence::Short) => {
-                    answer.objections.push(fuller_copy_objection(*node, "its repair found short replicas"));
+        let mut uncounted = Vec::new();
+        for node in answer.nodes.iter().filter_map(|id| observation.nodes.get(id)) {
+            match Evidence::about(node, &history) {
+                Evidence::None | Evidence::AllAgreed => {}
+                Evidence::Uncounted => uncounted.push(node.id),
+                Evidence::Sampled => sampled.push(node.id),
+                Evidence::SampledAndRunning => answer.objections.push(running_repair_objection(node.id)),
+                Evidence::Short => {
+                    answer.objections.push(fuller_copy_objection(node.id, "its repair found short replicas"));
                 }
             }
         }
 
         // A count takes long and can crash a member, which is not worth it for an answer that is no anyway.
         if !sampled.is_empty() && answer.is_yes() {
-            self.compare_after_repair(answer, &sampled, observation, on_progress).await;
+            let rows = self.compare_rows_with(observation, Effort::Proof, None, on_progress).await;
+            judge_comparison(answer, untested, &sampled, &rows);
+        }
+        if !uncounted.is_empty() && answer.is_yes() {
+            let why = format!(
+                "no journal shows a count of rows for the removal of {}",
+                format_node_ids(&uncounted)
+            );
+            note_untested_rows(answer, untested, &why);
         }
     }
 
-    async fn compare_after_repair(
-        &self,
-        answer: &mut Answer,
-        nodes: &[NodeId],
-        observation: &Observation,
-        on_progress: OnProgress<'_>,
-    ) {
-        let rows = self.compare_rows_with(observation, Effort::Proof, None, on_progress).await;
-
-        let difference = rows.short.iter().chain(&rows.suspected).next();
-        answer.evidence.push(rows.to_string());
-
-        for node in nodes {
-            if let Some(replica) = difference {
-                let objection = fuller_copy_objection(*node, "the remaining replicas differ");
-                answer.objections.push(objection.evidence(replica.to_string()));
-            } else if !rows.are_all_equal() {
-                answer
-                    .evidence
-                    .push(caveat(&format!("not all rows could be compared after the repair of {node}")));
-            }
-        }
+    async fn history_with_running(&self, observation: &Observation) -> Result<History, String> {
+        let cluster = observation.cluster_id.known().ok_or("the cluster's id is unknown")?;
+        let history = self.history_of(cluster).await.map_err(|error| error.to_string())?;
+        Ok(self.with_running(history).await)
     }
 }
 
-fn caveat(why: &str) -> String {
-    format!(
-        "{why}, so it is unknown whether its disks have rows that the cluster lacks; keep them unless status --rows \
-         exits with 0"
-    )
+/// `rows` is the comparison of all ranges after the repair of the `nodes`.
+fn judge_comparison(answer: &mut Answer, untested: &mut Vec<Untested>, nodes: &[NodeId], rows: &Comparison) {
+    answer.evidence.push(rows.to_string());
+
+    if let Some(replica) = rows.short.iter().chain(&rows.suspected).next() {
+        for node in nodes {
+            let objection = fuller_copy_objection(*node, "the remaining replicas differ");
+            answer.objections.push(objection.evidence(replica.to_string()));
+        }
+    } else if rows.may_reach_more_later() {
+        answer.objections.push(incomplete_comparison_objection(nodes, rows));
+    } else if !rows.are_all_equal() {
+        note_untested_rows(answer, untested, "not all rows can be compared in this cluster");
+    }
+}
+
+fn note_untested_rows(answer: &mut Answer, untested: &mut Vec<Untested>, why: &str) {
+    note_once(untested, Untested::Rows);
+    answer.evidence.push(format!(
+        "{why}, so it is unknown whether these disks have rows that the cluster lacks; keep them unless status \
+         --rows exits with 0"
+    ));
+}
+
+fn incomplete_comparison_objection(nodes: &[NodeId], rows: &Comparison) -> Finding {
+    let message = format!(
+        "it is unknown whether {} may have the best copy of time-series rows, because not all of them could be compared",
+        format_node_ids(nodes)
+    );
+    let objection = Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message);
+
+    if let Some(crash) = rows.crashes.first() {
+        let cure = format!("keep these disks; {}: {}", crash.describe(), crash.cure());
+        return objection.cure(cure).retry(Retry::NeedsPerson);
+    }
+    if let Some(failed) = rows.failed.first() {
+        let cure = "if the counts time out, raise statement_timeout and deadline under [sql]; then ask again";
+        return objection.evidence(failed.to_string()).cure(cure).retry(Retry::NeedsPerson);
+    }
+    objection
+        .cure("ask again once status shows that all members are up, and that no range lacks a replica")
+        .retry(Retry::After(ASK_AGAIN))
+}
+
+fn unknown_history_objection(why: &str) -> Finding {
+    let message =
+        format!("it is unknown whether a repair has found short replicas, and so needs these disks: {why}");
+    Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
+        .cure("ask again when the journals can be read")
+        .retry(Retry::After(ASK_AGAIN))
 }
 
 fn running_repair_objection(node: NodeId) -> Finding {
@@ -126,7 +181,7 @@ fn running_repair_objection(node: NodeId) -> Finding {
         format!("the repair of {node} still runs, and has compared only a sample of the time-series rows");
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
         .cure("ask again when it has ended; all ranges are then compared")
-        .retry(Retry::After(jiff::SignedDuration::from_mins(1)))
+        .retry(Retry::After(ASK_AGAIN))
 }
 
 fn fuller_copy_objection(node: NodeId, why: &str) -> Finding {

@@ -60,6 +60,11 @@ pub enum Untested {
     Vacuum,
     /// The log in a store names another cluster, which may still need it. The login may lead to another site.
     OtherCluster,
+    /// The disks of a node that died may have time-series rows that the cluster lacks. No comparison has shown
+    /// otherwise: none was made for its removal, or this cluster's rows cannot all be counted.
+    Rows,
+    /// `VACUUM TS DATABASES` may run, because your source of facts does not list the running statements.
+    Statements,
 }
 
 impl Answer {
@@ -103,6 +108,12 @@ impl fmt::Debug for Answer {
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.answer, f)
+    }
+}
+
+fn note_once(untested: &mut Vec<Untested>, test: Untested) {
+    if !untested.contains(&test) {
+        untested.push(test);
     }
 }
 

@@ -11,7 +11,7 @@ use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
-use super::{Answer, Untested};
+use super::{Answer, Untested, note_once};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::rows::OnProgress;
@@ -26,7 +26,8 @@ impl Cluster {
     ///
     /// The disks of a node that was removed as gone may have time-series rows that the cluster lacks. If its
     /// repair compared only a sample, this [compares all ranges](Self::compare_rows). **That can take hours, and
-    /// can crash a member whose files are damaged.**
+    /// can crash a member whose files are damaged.** The answer is no until that comparison is complete. If none
+    /// can be, or none was made for the removal, a yes has [`Untested::Rows`].
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -76,7 +77,7 @@ impl Cluster {
                 answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
             }
 
-            self.look_for_fuller_copies(&mut answer, &nodes, &observation, on_progress).await;
+            self.look_for_fuller_copies(&mut answer, &mut untested, &observation, on_progress).await;
             if answer.is_yes() {
                 answer.evidence.push(WATCHDOGS.to_owned());
             }
@@ -166,12 +167,6 @@ impl Cluster {
             answer = answer.with_process(id, host, process);
         }
         answer
-    }
-}
-
-fn note_once(untested: &mut Vec<Untested>, test: Untested) {
-    if !untested.contains(&test) {
-        untested.push(test);
     }
 }
 

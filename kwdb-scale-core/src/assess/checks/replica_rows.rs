@@ -58,7 +58,11 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Records that `safe-to-wipe` need not compare the rows after this repair.
 pub(super) fn note_whole_comparison(cx: &Context<'_>) -> Vec<Problem> {
-    if !cx.is_repair() || !cx.comparison().is_some_and(Comparison::is_settled) {
+    let has_counted_survivors =
+        |rows: &Comparison| rows.absent.iter().all(|node| cx.change.remove.contains(node));
+    if !cx.is_repair()
+        || !cx.comparison().is_some_and(|rows| rows.is_settled() && has_counted_survivors(rows))
+    {
         return Vec::new();
     }
     vec![Problem::new("no time-series range was left out, so safe-to-wipe will not count the rows again")]

@@ -576,7 +576,7 @@ async fn loss_that_only_the_plan_of_a_repair_saw_still_protects_the_disks_of_the
 }
 
 #[tokio::test(start_paused = true)]
-async fn answer_on_wiping_says_if_the_history_is_unknown() {
+async fn wipe_is_not_safe_while_the_history_is_unknown() {
     let plant = Plant::with_members(4).await;
     plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
 
@@ -586,7 +586,8 @@ async fn answer_on_wiping_says_if_the_history_is_unknown() {
 
     // Only the journals tell whether a repair has found missing rows, which this disk might still have.
     let answer = cluster.safe_to_wipe(["n4"]).await.unwrap();
-    assert!(answer.evidence.iter().any(|line| line.contains("unknown whether a repair")), "{answer}");
+    assert!(!answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("no journals"), "{answer}");
 }
 
 #[tokio::test(start_paused = true)]

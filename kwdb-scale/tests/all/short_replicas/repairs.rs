@@ -92,7 +92,7 @@ async fn person_can_repair_without_any_count_and_the_plan_does_not_record_that()
     assert_eq!(plant.counter.take_counts().len(), 0);
 
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
-    assert!(answer.to_string().contains("no rows were counted before the repair"), "{answer}");
+    assert_eq!(answer.untested(), [kwdb_scale::Untested::Rows], "{answer}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,8 +9,11 @@ use super::limit::until_deadline;
 use super::standings::{Skip, Standing};
 use super::view::View;
 use crate::comparison::{Comparison, FailedCount, list_tables, series_ranges};
+use crate::fact::Fact;
+use crate::health::range_health;
+use crate::observation::Observation;
 use crate::rows::{Query, RangeRow, Rows};
-use crate::topology::{RangeId, format_node_ids};
+use crate::topology::{NodeClass, RangeId, format_node_ids};
 use crate::util::time::later;
 
 const RETENTIONS_DEADLINE: SignedDuration = SignedDuration::from_secs(2);
@@ -57,6 +60,7 @@ pub(super) async fn sum_up(counter: Counter<'_>) -> Comparison {
     failed.retain(|count| counter.insists_on(count.range));
     Comparison {
         failed,
+        has_passing_gap: has_passing_gap(&counter, &skipped),
         crashes: counter.view.crashes,
         cut_short_by: counter.view.halted_by,
         fallen: counter.view.fallen,
@@ -64,6 +68,28 @@ pub(super) async fn sum_up(counter: Counter<'_>) -> Comparison {
         absent: counter.gaps.absent,
         ..comparison
     }
+}
+
+fn has_passing_gap(counter: &Counter<'_>, skipped: &BTreeMap<Skip, usize>) -> bool {
+    let Counter { view, gaps, .. } = counter;
+    if skipped.contains_key(&Skip::Unsupported) {
+        return false;
+    }
+
+    let is_of_quorum = |skip: &Skip| matches!(skip, Skip::Quorum | Skip::TooFewReplicas);
+    if view.is_halted() || !gaps.absent.is_empty() || !skipped.keys().all(is_of_quorum) {
+        return true;
+    }
+
+    // A node that a quorum needs can be counted once the ranges have all their replicas, unless those are few.
+    let has_spared_nodes = !skipped.is_empty() || !gaps.left_out.is_empty();
+    has_spared_nodes && !is_fully_replicated(&view.obs)
+}
+
+fn is_fully_replicated(obs: &Observation) -> bool {
+    let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
+    let are_members_up = obs.of_class(NodeClass::Member).all(|node| node.is_healthy() == Fact::Known(true));
+    are_members_up && health.known().is_some_and(|health| health.under_replicated.is_empty())
 }
 
 async fn read_expiring_ranges(view: &View<'_>) -> BTreeSet<RangeId> {
