@@ -42,6 +42,15 @@ pub struct Details {
     /// The addresses at which another cluster has last had a node, by the caller's journals.
     #[doc(hidden)]
     pub taken: BTreeMap<Address, ClusterId>,
+    /// The removed nodes whose repair has found short replicas, by the caller's journals.
+    #[doc(hidden)]
+    pub fuller_copies: BTreeSet<NodeId>,
+    /// The nodes that were removed after their death, without a comparison of all ranges.
+    #[doc(hidden)]
+    pub uncompared: BTreeSet<NodeId>,
+    /// The error that has kept the caller from reading the journals for the three fields above.
+    #[doc(hidden)]
+    pub journals_error: Option<String>,
     /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.
     /// `observe_details` leaves it empty.
     pub paused_by: Option<String>,

@@ -224,7 +224,7 @@ impl Cluster {
         Box::pin(async move {
             let mut details = observe_details(&*self.ports().facts, observation).await;
             self.add_own_details(observation, &mut details).await;
-            self.add_stopped_nodes(observation, &mut details).await;
+            self.add_removed_nodes(observation, &mut details).await;
             details
         })
     }

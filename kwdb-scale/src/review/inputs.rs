@@ -20,6 +20,7 @@ use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::history::FinishedOperations;
 use crate::history::Past;
+use crate::safety::add_fuller_copies;
 
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {
@@ -41,10 +42,10 @@ impl Caller for CheckInputs {
         self.cluster.add_own_details(observation, details).await;
         details.transient_errors.extend(self.awaited.transient_errors());
 
-        // Finding the stopped nodes reads all journals. The checks need them only to decide whether old data
+        // This reads all journals. The checks need them only to decide whether old data
         // on a joining host may be deleted.
         if self.joining.iter().any(|host| has_old_data(observation, host)) {
-            self.cluster.add_stopped_nodes(observation, details).await;
+            self.cluster.add_removed_nodes(observation, details).await;
         }
     }
 
@@ -124,20 +125,23 @@ impl Cluster {
         }
     }
 
-    /// Adds to `details` the nodes whose process is known to have exited because an operation stopped it, and
-    /// the addresses that another cluster has taken since.
-    pub(crate) async fn add_stopped_nodes(&self, observation: &Observation, details: &mut Details) {
-        let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
-        // If the journals cannot be read, assume that a removed node died and was not stopped by an
-        // operation. That is the safe assumption.
-        if has_removed
-            && let Some(cluster) = observation.cluster_id.known()
-            && let Ok(history) = self.read_history(&FinishedOperations::new()).await
-        {
-            details.taken = self.addresses_taken_by_others(&history);
+    /// Adds what the journals say about the stores of removed nodes: which nodes an operation has stopped, which
+    /// may have rows that the cluster lacks, and which addresses another cluster has taken since.
+    pub(crate) async fn add_removed_nodes(&self, observation: &Observation, details: &mut Details) {
+        let Some(cluster) = observation.cluster_id.known() else { return };
+        if observation.of_class(NodeClass::Removed).next().is_none() {
+            return;
+        }
 
-            let history = history.only(cluster);
-            details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
+        match self.read_history(&FinishedOperations::new()).await {
+            Ok(history) => {
+                details.taken = self.addresses_taken_by_others(&history);
+
+                let history = history.only(cluster);
+                details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
+                add_fuller_copies(details, observation, &history);
+            }
+            Err(error) => details.journals_error = Some(error.to_string()),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::assess::safety::{
     safe_to_move, taken_hosts,
 };
 use crate::assess::{Choice, Context, Finding, Retry};
+use crate::comparison::Effort;
 use crate::fact::Fact;
 use crate::host_facts::{
     DirectoryUse, FileSystem, HostFacts, Owner, START_MODE, StoreContent, StoreFacts, first_names,
@@ -406,6 +407,11 @@ fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> V
     for message in last_copies(cx.obs, cx.details, &old.ids()) {
         found.push((message, KEEP_LAST_COPY));
     }
+    found.extend(old.nodes.iter().filter_map(|node| fuller_copy_obstacle(cx, node.id)));
+    if let Some(why) = cx.details.and_then(|details| details.journals_error.as_ref()) {
+        let message = format!("what the journals say about the store of host {host} is unknown: {why}");
+        found.push((message, "plan again when they can be read"));
+    }
 
     for (path, why_unknown) in cx.host_facts(host).map(HostFacts::exports).unwrap_or_default() {
         if old.in_use.iter().any(|store| Path::new(&path).starts_with(&store.path)) {
@@ -425,6 +431,24 @@ fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> V
         }
     }
     found
+}
+
+/// A change that compares all ranges before its first step finds a difference by itself.
+fn fuller_copy_obstacle(cx: &Context<'_>, node: NodeId) -> Option<(String, &'static str)> {
+    if !cx.obs.has_series() {
+        return None;
+    }
+    let details = cx.details?;
+    let compares_all = Effort::for_plan(&cx.request.operation).precedes_proof();
+
+    let why = if details.fuller_copies.contains(&node) {
+        "its repair found short replicas"
+    } else if details.uncompared.contains(&node) && !compares_all {
+        "neither its removal nor this change compares all of them"
+    } else {
+        return None;
+    };
+    Some((format!("{node} may have the best copy of time-series rows, because {why}"), KEEP_LAST_COPY))
 }
 
 fn move_obstacle(cx: &Context<'_>, host: &HostName, store: &StoreFacts) -> Option<(String, &'static str)> {

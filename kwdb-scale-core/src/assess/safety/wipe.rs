@@ -28,6 +28,9 @@ pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId])
     for message in taken_hosts(obs, Some(details), nodes) {
         answer.add_objection(message, ASK_OTHER_CLUSTER, Retry::NeedsPerson);
     }
+    if let Some(why) = &details.journals_error {
+        answer.object_to_unknown("what the journals say about these disks", why);
+    }
     answer
 }
 

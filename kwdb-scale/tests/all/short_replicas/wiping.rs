@@ -1,5 +1,8 @@
 //! The disks of a lost node whose repair had time only for a sample.
 
+use kwdb_scale::{OldData, ReviewRequest};
+use serde_json::json;
+
 use super::*;
 use crate::large::until;
 
@@ -28,19 +31,84 @@ async fn short_replica_that_the_repair_has_missed_keeps_the_disks() {
     assert!(answer.to_string().contains("best copy"), "{answer}");
 }
 
+/// Returns the verdict, and the names of the tests that were not made.
+async fn ask_about_n3(plant: &Plant) -> (bool, serde_json::Value) {
+    let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
+    assert!(answer.objections.iter().all(|objection| objection.cure.is_some()), "{answer}");
+    (answer.is_yes(), json!(answer.untested()))
+}
+
 #[tokio::test(start_paused = true)]
-async fn yes_says_how_many_ranges_agree_or_keeps_the_caveat() {
+async fn yes_needs_a_comparison_of_all_ranges_unless_none_is_possible() {
     let plant = plant_without_n3().await;
     plant.start(repair()).await.wait().await.unwrap();
 
-    for (counting, compared, has_caveat) in [(Counting::Works, RANGES, false), (Counting::Fails, 0, true)] {
+    for (counting, expected) in [
+        (Counting::Fails, (false, json!([]))),
+        (Counting::FailsAfter(RANGES - 1), (false, json!([]))),
+        (Counting::IsUnsupported, (true, json!(["rows"]))),
+        (Counting::Works, (true, json!([]))),
+    ] {
         plant.counter.set(counting);
-        let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
-
-        assert!(answer.is_yes(), "{answer}");
-        assert!(answer.to_string().contains(&format!("in {compared} of {RANGES}")), "{answer}");
-        assert_eq!(answer.to_string().contains("keep them unless status --rows"), has_caveat, "{answer}");
+        assert_eq!(ask_about_n3(&plant).await, expected, "{counting:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_dies_before_or_during_the_comparison_makes_a_no_until_it_is_back() {
+    for dies_after in [Duration::ZERO, MINUTE + Duration::from_secs(10)] {
+        let plant = plant_without_n3().await;
+        plant.start(repair()).await.wait().await.unwrap();
+        let address = SimHost::numbered(2).address;
+        plant.world.at(plant.world.now() + dies_after, move |model| assert!(model.kill_node(&address)));
+        plant.world.advance(MINUTE);
+
+        assert_eq!(ask_about_n3(&plant).await, (false, json!([])), "{dies_after:?}");
+
+        plant.world.restart("n2");
+        plant.world.advance(5 * MINUTE);
+        assert_eq!(ask_about_n3(&plant).await, (true, json!([])), "{dies_after:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rows_are_untested_if_no_repair_has_counted_them() {
+    let plant = plant_without_n3().await;
+    let review = plant.cluster.review(ReviewRequest::new(repair()).without_counting()).await.unwrap();
+    plant.cluster.start(review.into_plan().unwrap()).await.unwrap().wait().await.unwrap();
+    assert_eq!(ask_about_n3(&plant).await, (true, json!(["rows"])));
+
+    // This node is removed by hand, so no journal knows of it.
+    let plant = Plant::with_members(4).await;
+    plant.world.kill("n3");
+    plant.world.advance(MINUTE);
+    plant.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(3)]).unwrap();
+    plant.world.advance(UNTIL_REPLICATED_AGAIN);
+    assert_eq!(ask_about_n3(&plant).await, (true, json!(["rows"])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn plan_does_not_delete_a_store_that_may_have_the_best_copy() {
+    let plant = n3_is_dead_and_n2_lacks_rows().await;
+    plant.start(repair()).await.wait().await.unwrap();
+    rewrite_rows(&plant.world);
+
+    let refusal = plant.cluster.plan(Change::add(["n3"]).old_data(OldData::Delete)).await.unwrap_err();
+
+    assert!(refusal.to_string().contains("best copy"), "{refusal}");
+    plant.cluster.plan(Change::add(["n3"]).old_data(OldData::MoveAside)).await.map(drop).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn plan_deletes_the_store_of_a_sampled_repair_only_behind_a_comparison_of_all() {
+    let plant = plant_without_n3().await;
+    plant.start(repair()).await.wait().await.unwrap();
+    let reuse = Change::add(["n3"]).old_data(OldData::Delete);
+
+    let refusal = plant.cluster.plan(reuse.clone().short_replicas(ShortReplicas::Ignore)).await.unwrap_err();
+
+    assert!(refusal.to_string().contains("best copy"), "{refusal}");
+    plant.cluster.plan(reuse).await.map(drop).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
