@@ -18,6 +18,16 @@ impl HostFacts {
         }
     }
 
+    /// Returns the reason if the state of the configured unit or container could not be read.
+    pub(crate) fn why_autostart_is_unknown(&self) -> Option<&str> {
+        let machine = self.machine.as_deref()?;
+        match machine.owner {
+            Owner::Systemd { .. } => machine.unit.why_unknown(),
+            Owner::Container { .. } => machine.container.why_unknown(),
+            Owner::Quit | Owner::Pid => None,
+        }
+    }
+
     /// Returns what starts the configured unit or container, at boot or after it has failed.
     pub(crate) fn autostart(&self) -> Option<Autostart> {
         let machine = self.machine.as_deref()?;

@@ -170,6 +170,18 @@ fn safe_to_wipe_with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
     answer.with_directories(&observation, &host)
 }
 
+#[test]
+fn wipe_is_refused_if_the_unit_cannot_be_read() {
+    let answer = safe_to_wipe_with_host(|host| {
+        let mut machine = crate::support_machine::machine("/data/n5");
+        machine.owner = kwdb_scale_core::host_facts::Owner::Systemd { unit: "kaiwudb".into() };
+        machine.unit = Fact::unknown("systemctl timed out");
+        host.machine = Some(Box::new(machine));
+    });
+
+    assert_refused(&answer, "would start its node again");
+}
+
 /// Node 5 is removed. `users` lists the processes that use its directory, and `DirectoryHold` says how they
 /// use it.
 #[test]

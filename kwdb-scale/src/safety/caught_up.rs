@@ -49,8 +49,8 @@ impl Cluster {
         // renewed its liveness.
         let stopping: Vec<&Node> = answer.nodes.iter().filter_map(|id| observation.nodes.get(id)).collect();
         let all_ranges = observation.ranges.known().into_iter().flatten();
-        let ranges: Vec<&RangeRow> =
-            all_ranges.filter(|range| stopping.iter().any(|node| has_voter_on(range, node))).collect();
+        let is_affected = |range: &&RangeRow| stopping.iter().any(|node| may_have_voter_on(range, node));
+        let ranges: Vec<&RangeRow> = all_ranges.filter(is_affected).collect();
         if ranges.is_empty() {
             return None;
         }
@@ -125,8 +125,10 @@ enum ReadFailure {
     Failed(String),
 }
 
-fn has_voter_on(range: &RangeRow, node: &Node) -> bool {
-    range.replicas.iter().any(|store| node.stores.contains_key(store))
+/// The stores of a node are unknown while it has no status row.
+fn may_have_voter_on(range: &RangeRow, node: &Node) -> bool {
+    let are_stores_unknown = node.stores.is_empty() && node.class != NodeClass::Removed;
+    are_stores_unknown || range.replicas.iter().any(|store| node.stores.contains_key(store))
 }
 
 fn is_denial(error: &PortError) -> bool {

@@ -190,8 +190,8 @@ impl Cluster {
 
     /// Adds an objection to stopping the nodes of `answer` while `VACUUM TS DATABASES` runs. A node that
     /// shuts down cannot read a table's descriptor, so its vacuum takes the table for dropped, and erases the
-    /// rows (KWDB's kwdb_resolve.go and ts_vgroup.cpp). Returns `Untested::Vacuum` if the query for running
-    /// statements is supported but fails.
+    /// rows (KWDB's kwdb_resolve.go and ts_vgroup.cpp). Returns the test that is missing if the running
+    /// statements cannot be read.
     async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) -> Option<Untested> {
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
         let has_series =
@@ -204,7 +204,8 @@ impl Cluster {
             Ok(statements) => statements.rows,
             Err(error) => {
                 answer.evidence.push(format!("whether a vacuum runs is unknown: {}", error.chain()));
-                return (error.kind() != PortErrorKind::Unsupported).then_some(Untested::Vacuum);
+                let is_unsupported = error.kind() == PortErrorKind::Unsupported;
+                return Some(if is_unsupported { Untested::Statements } else { Untested::Vacuum });
             }
         };
         let Rows::Statements(rows) = rows else { return Some(Untested::Vacuum) };

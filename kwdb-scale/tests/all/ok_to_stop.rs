@@ -337,7 +337,7 @@ async fn yes_counts_as_proven_if_the_query_for_a_vacuum_is_unsupported() {
 
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
     assert!(answer.is_yes());
-    assert_eq!(answer.untested(), []);
+    assert_eq!(serde_json::json!(answer.untested()), serde_json::json!(["statements"]));
 
     let with_proof = StopRequest::new(["n2"]).require_proof();
     assert!(cluster.ok_to_stop(with_proof).await.unwrap().is_yes());

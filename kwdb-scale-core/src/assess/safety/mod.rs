@@ -96,6 +96,9 @@ impl Answer {
             answer.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
         }
 
+        if let Some(why) = host.why_autostart_is_unknown() {
+            answer.object_to_unknown(&format!("whether host {} would start its node again", host.host), why);
+        }
         if let Some(start) = host.certain_autostart() {
             let name = &host.host;
             let message =
