@@ -130,6 +130,11 @@ impl Former {
         let mut counted = BTreeMap::new();
         for JournalRecord { at, record, .. } in records {
             match record {
+                // After the guard's recommission, the step has waited for a member, and compared rows again.
+                Record::Intent { act: Act::Recommission { .. }, .. } => {
+                    is_marking = false;
+                    step_began = None;
+                }
                 Record::Intent { act, .. } => is_marking = matches!(act, Act::Mark { .. }),
                 // The outcome of a mark has the server's count of replicas on each node.
                 Record::Outcome { result: ActResult::Counted(counts), .. } if is_marking => {

@@ -48,16 +48,20 @@ pub struct Forecast {
     pub is_upper_bound: bool,
     /// The fullest disk of the members that stay, when everything has moved.
     pub fullest: Fact<Fullest>,
-    /// The duration of the operation.
+    /// The duration of the operation, including [`comparison`](Self::comparison).
     pub duration: Fact<SignedDuration>,
     /// The basis of the duration, such as an earlier removal. Empty if the duration is unknown.
     pub basis: String,
     /// The fullest disk of each node and each joining host. Empty if that is unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<DiskUse>,
-    /// The duration at four times the rate, if the plan takes over ten minutes.
+    /// The duration at four times the rate, if the steps take over ten minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub faster: Option<Faster>,
+    /// The time for which the operation compares the rows of time-series replicas before its first step. `None`
+    /// if that takes at most seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<SignedDuration>,
 }
 
 /// The duration of a plan at a higher rate, provided that disks and network allow that rate.
@@ -94,6 +98,9 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let requested_rate = plan.request.operation.extra_options().rate;
     let (duration, basis) = duration_at(requested_rate);
 
+    let comparison = plan.time_to_compare_rows();
+    let with_comparison = |steps: SignedDuration| steps.saturating_add(comparison.unwrap_or_default());
+
     // For a long plan, also estimate what four times the snapshot rate would save.
     let rate = requested_rate.map_or_else(|| observation.rate(RECOVERY_RATE), Rate::bytes_per_second);
     let is_long = duration.known().is_some_and(|duration| *duration > SUGGEST_RATE_ABOVE);
@@ -101,7 +108,7 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
         && let Some(rate) = Rate::new(rate.saturating_mul(4))
         && let (Fact::Known(duration), _) = duration_at(Some(rate))
     {
-        Some(Faster { rate, duration })
+        Some(Faster { rate, duration: with_comparison(duration) })
     } else {
         None
     };
@@ -115,8 +122,9 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
         relational_bytes: amount.relational,
         time_series_bytes: amount.series,
         is_upper_bound: amount.is_upper_bound,
-        duration,
+        duration: duration.map(with_comparison),
         basis,
+        comparison,
     }
 }
 
@@ -171,7 +179,15 @@ impl Forecast {
         match &self.duration {
             Fact::Known(duration) => {
                 let or_less = if self.is_upper_bound { " or less" } else { "" };
-                writeln!(f, "takes {}{or_less}, based on {}", about(*duration), self.basis)?;
+                write!(f, "takes {}{or_less}, based on {}", about(*duration), self.basis)?;
+                if let Some(comparison) = self.comparison {
+                    write!(
+                        f,
+                        "; {} of that is for comparing rows, before any data moves",
+                        about(comparison)
+                    )?;
+                }
+                writeln!(f)?;
 
                 let Some(faster) = &self.faster else { return Ok(()) };
                 let takes = about(faster.duration);

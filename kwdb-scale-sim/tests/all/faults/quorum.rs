@@ -218,6 +218,9 @@ async fn count_records_without_a_crash(mut trial: Trial) -> usize {
     trial.assert_done(&end, "without a crash");
     let records = timed_records(&journal).await;
     assert!(has_recommission(&records), "{records:#?}");
+    // Its duration includes the outage and a second comparison of rows, so no forecast may rest on it.
+    let journalled = kwdb_scale_core::ports::Journal::records(&journal).await.unwrap();
+    assert_eq!(kwdb_scale_core::forecast::Former::of(&journalled), None);
     records.len()
 }
 

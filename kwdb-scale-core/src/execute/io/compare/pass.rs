@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 
 use super::batch::are_all_equal;
 use super::count::Counter;
@@ -24,12 +24,14 @@ const TRIES: usize = 3;
 pub(super) struct Pass<'c, 'a> {
     counter: &'c mut Counter<'a>,
     limit: TimeLimit<'a>,
+    /// When a range last got its standing.
+    last_judged_at: Option<Timestamp>,
 }
 
 impl<'c, 'a> Pass<'c, 'a> {
     pub(super) fn new(counter: &'c mut Counter<'a>) -> Self {
         let limit = TimeLimit::of(&counter.view, None);
-        Self { counter, limit }
+        Self { counter, limit, last_judged_at: None }
     }
 
     pub(super) async fn count_first_time(
@@ -55,7 +57,9 @@ impl<'c, 'a> Pass<'c, 'a> {
         let left = standings.count_uncounted();
         if left > 0 {
             let counted = ranges.len().saturating_sub(left);
-            gaps.time_for_all = extrapolate(view.now().duration_since(began), counted, standings.len());
+            // The count that was abandoned at the limit would make the finished ones seem up to twice as slow.
+            let ended = self.last_judged_at.filter(|at| *at > began).unwrap_or_else(|| view.now());
+            gaps.time_for_all = extrapolate(ended.duration_since(began), counted, standings.len());
         }
     }
 
@@ -113,6 +117,7 @@ impl<'c, 'a> Pass<'c, 'a> {
                 result => result.unwrap_or_else(Standing::Skipped),
             };
             self.counter.standings.set(*range, standing);
+            self.last_judged_at = Some(self.counter.view.now());
 
             let all = self.counter.standings.len();
             on_progress(all.saturating_sub(ranges.len() - index - 1), all);
@@ -148,7 +153,7 @@ impl<'c, 'a> Pass<'c, 'a> {
         }
 
         // The range may have disappeared since it was listed.
-        let Self { counter, limit } = self;
+        let Self { counter, limit, .. } = self;
         if !counter.standings.contains(id) {
             return Err(Skip::TooFewReplicas);
         }
