@@ -88,8 +88,8 @@ impl Cluster {
     /// ends, and names it in [`Comparison::crashes`]. No member is counted that a quorum needs.
     ///
     /// `on_progress` gets the number of ranges that were counted, and the number of all. The time grows with
-    /// the square of that number. A range with a difference is counted six times more, in at least 12 s. Each
-    /// count has the [deadlines of the configuration](crate::SqlSpec). You may drop the future at any time.
+    /// the square of that number. A range with a difference is counted six times more, in at least 12 s, and
+    /// adds to the first number bit by bit. Each count has the [deadlines of the configuration](crate::SqlSpec). You may drop the future at any time.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {

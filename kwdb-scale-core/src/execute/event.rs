@@ -350,7 +350,7 @@ pub enum Progress {
     /// The rows of all time-series ranges are being compared, before the operation copies any. Sent every two
     /// seconds.
     Comparing {
-        /// The ranges that were counted. Once that is all of them, those with a difference are counted again.
+        /// The ranges that were counted. One with a difference is counted in four rounds, and each adds a quarter.
         counted: usize,
         /// The number of time-series ranges.
         of: usize,

@@ -46,9 +46,7 @@ fn describe_bound(bound: Bound<Timestamp>, if_open: &str) -> String {
 pub(super) fn report_progress(ui: &Ui) -> impl FnMut(usize, usize) + Send {
     let mut said_at = Instant::now();
     move |counted, all| {
-        if counted == all {
-            ui.say(format_args!("counting rows: {all} of {all} ranges; any that differ are counted again"));
-        } else if said_at.elapsed() >= PROGRESS_INTERVAL {
+        if counted == all || said_at.elapsed() >= PROGRESS_INTERVAL {
             ui.say(format_args!("counting rows: {counted} of {all} ranges"));
             said_at = Instant::now();
         }

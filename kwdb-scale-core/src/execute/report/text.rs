@@ -122,9 +122,6 @@ fn describe_progress(progress: &Progress) -> String {
             format!("time-series: {}{}", if *is_upper_bound { "at most " } else { "" }, size(*left))
         }
         Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
-        Progress::Comparing { counted, of, .. } if counted == of => {
-            format!("comparing rows: {of} of {of} ranges; any that differ are counted again")
-        }
         Progress::Comparing { counted, of, eta } => {
             let eta = eta.map(|eta| format!(", {} left", about(eta))).unwrap_or_default();
             format!("comparing rows: {counted} of {of} ranges{eta}")

@@ -58,7 +58,8 @@ pub struct Compare<'a> {
     pub doubted: &'a [RangeId],
     /// The ids of the tables to compare. `None` is all.
     pub tables: Option<&'a BTreeSet<u64>>,
-    /// Gets the number of ranges that were counted, and the number of all.
+    /// Gets the number of ranges that were counted, and the number of all. A range that differs is counted in
+    /// four rounds, and each adds a quarter.
     pub on_progress: OnProgress<'a>,
 }
 
@@ -116,11 +117,11 @@ impl<'a> Compare<'a> {
         let mut counter = Counter::new(view, standings);
         let control = self.control.shared();
         Pass::new(&mut counter).count_first_time(listing_took, self.on_progress).await;
-        settle_suspicions(&mut counter, control.clone()).await;
+        settle_suspicions(&mut counter, control.clone(), self.on_progress).await;
 
         if self.effort.counts_all() && counter.view.now().duration_since(began) >= LIST_LASTS {
             Pass::new(&mut counter).count_leftovers(self.tables, self.on_progress).await;
-            settle_suspicions(&mut counter, control).await;
+            settle_suspicions(&mut counter, control, self.on_progress).await;
         }
 
         counter.view.heed_watch();

@@ -8,7 +8,7 @@ use super::batch::are_all_equal;
 use super::count::Counter;
 use super::limit::TimeLimit;
 use super::standings::{Skip, Standing};
-use super::suspicion::Suspicion;
+use super::suspicion::{Suspicion, rounds_as_ranges};
 use super::{OnProgress, extrapolate};
 use crate::comparison::{find_short, live_voters};
 use crate::fact::Fact;
@@ -104,6 +104,7 @@ impl<'c, 'a> Pass<'c, 'a> {
     /// node may have crashed, the remaining ranges stay uncounted.
     async fn count_each(&mut self, ranges: &[RangeId], on_progress: OnProgress<'_>) {
         let mut unbatched = ranges;
+        let mut rounds_left = self.counter.standings.rounds_left();
         for (index, range) in ranges.iter().enumerate() {
             if index + unbatched.len() == ranges.len() {
                 self.counter.begin_batch(&mut unbatched, &mut self.limit).await;
@@ -116,11 +117,15 @@ impl<'c, 'a> Pass<'c, 'a> {
                 Err(Skip::Unsupported) => return self.counter.standings.skip_uncounted(Skip::Unsupported),
                 result => result.unwrap_or_else(Standing::Skipped),
             };
+            if let Standing::Differs(suspicion) = &standing {
+                rounds_left += suspicion.rounds_left();
+            }
             self.counter.standings.set(*range, standing);
             self.last_judged_at = Some(self.counter.view.now());
 
             let all = self.counter.standings.len();
-            on_progress(all.saturating_sub(ranges.len() - index - 1), all);
+            let left = ranges.len() - index - 1 + rounds_as_ranges(rounds_left);
+            on_progress(all.saturating_sub(left), all);
         }
     }
 

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, Shared, join_all};
 use jiff::{SignedDuration, Timestamp};
 
+use super::OnProgress;
 use super::aftermath::live_members;
 use super::count::Counter;
 use super::limit::{TimeLimit, until_deadline};
 use super::standings::Standing;
-use super::suspicion::Suspicion;
+use super::suspicion::{Suspicion, rounds_as_ranges};
 use super::view::View;
 use crate::comparison::{Counts, find_short, take_turns};
 use crate::ports::{DecommissionControl, RaftProgress};
@@ -36,7 +37,11 @@ const MARGIN: SignedDuration = SignedDuration::from_secs(1);
 type Control<'a> = Shared<BoxFuture<'a, Arc<dyn DecommissionControl>>>;
 
 /// Runs rounds until no suspicion is open, or the time is up.
-pub(super) async fn settle_suspicions(counter: &mut Counter<'_>, control: Control<'_>) {
+pub(super) async fn settle_suspicions(
+    counter: &mut Counter<'_>,
+    control: Control<'_>,
+    on_progress: OnProgress<'_>,
+) {
     if next_round(counter).is_none() {
         return;
     }
@@ -57,6 +62,10 @@ pub(super) async fn settle_suspicions(counter: &mut Counter<'_>, control: Contro
         if is_patient && settling.now() >= usual_end {
             settling.give_up_vain_suspicions();
         }
+
+        let standings = &settling.counter.standings;
+        let left = standings.count_uncounted() + rounds_as_ranges(standings.rounds_left());
+        on_progress(standings.len().saturating_sub(left), standings.len());
     }
 }
 

@@ -148,6 +148,10 @@ impl Standings {
         self.suspicions().filter(|(_, suspicion)| !suspicion.is_given_up && suspicion.open().next().is_some())
     }
 
+    pub(super) fn rounds_left(&self) -> u32 {
+        self.open_suspicions().map(|(_, suspicion)| suspicion.rounds_left()).sum()
+    }
+
     pub(super) fn suspicion_mut(&mut self, range: RangeId) -> Option<&mut Suspicion> {
         match self.by_range.get_mut(&range)? {
             Standing::Differs(suspicion) => Some(suspicion),

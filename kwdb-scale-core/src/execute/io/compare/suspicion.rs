@@ -76,7 +76,12 @@ impl Suspicion {
     /// Returns the number of rounds that may still be needed, or have been in vain. The ranges with the
     /// fewest come first, so that some are settled even if the time does not suffice for all.
     pub(super) fn rounds_to_go(&self) -> u32 {
-        CONFIRMATIONS.saturating_sub(self.confirmations()) + self.failures
+        self.rounds_left() + self.failures
+    }
+
+    /// Returns the number of rounds that must still confirm it.
+    pub(super) fn rounds_left(&self) -> u32 {
+        CONFIRMATIONS.saturating_sub(self.confirmations())
     }
 
     fn confirmations(&self) -> u32 {
@@ -137,6 +142,11 @@ impl Suspicion {
         let (rounds, _) = self.vain_rounds.get_or_insert((0, at));
         *rounds += 1;
     }
+}
+
+/// Converts rounds that are left into ranges, for reports of progress. The first pass is one more round.
+pub(super) fn rounds_as_ranges(rounds: u32) -> usize {
+    rounds.div_ceil(CONFIRMATIONS + 1) as usize
 }
 
 impl Suspect {
