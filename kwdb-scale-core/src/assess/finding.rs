@@ -61,8 +61,9 @@ pub struct Finding {
     /// How to resolve it, if that is possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cure: Option<String>,
-    /// When to retry. `None` unless the finding is a refusal, or a note `rows-compared` on a sample. That has
-    /// the time which the operation will need to compare all ranges.
+    /// When to retry. `None` unless the finding is a refusal, with one exception: in the note `rows-compared`
+    /// on a sample, it is the time that the operation will need to compare all ranges. That is no reason to retry.
+    /// [`Plan::time_to_compare_rows`](crate::plan::Plan::time_to_compare_rows) reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
 }
@@ -81,9 +82,10 @@ impl Finding {
     }
 
     /// Returns `true` if waiting may help: the refusal has a retry delay, was caused by a transient error, or
-    /// concerns the cluster's health, which a repair or a restart restores.
+    /// concerns the cluster's health, which a repair or a restart restores. Returns `false` for a note.
     pub fn may_pass(&self) -> bool {
         match &self.retry {
+            _ if self.severity == Severity::Info => false,
             Some(Retry::After(_)) => true,
             Some(Retry::WhenFactChanges(fact)) => {
                 fact == MEMBERS_DOWN || fact == NO_ANSWER || is_health(&self.check)
