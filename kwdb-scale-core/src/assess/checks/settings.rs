@@ -12,6 +12,8 @@ use crate::request::{Options, Pace, Redistribution, Request};
 use crate::rows::JobRow;
 use crate::version::Capabilities;
 
+const JOBS_IN_MESSAGE: u32 = 3;
+
 pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.jobs, "which jobs run", |rows| {
         let running: Vec<String> = rows.iter().filter(|job| job.hinders()).map(describe_job).collect();
@@ -19,7 +21,9 @@ pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
             return Vec::new();
         }
 
-        let message = format!("unfinished jobs: {}", running.len());
+        let names =
+            rows.iter().filter(|job| job.hinders()).map(|job| format!("{} {}", job.job_type, job.job_id));
+        let message = format!("unfinished jobs: {}", truncated_list(names, JOBS_IN_MESSAGE).join(", "));
         let mut cure = String::from("wait for them to end");
         if rows.iter().any(|job| job.hinders() && job.is_cancellable()) {
             cure.push_str("; CANCEL JOB <id> ends an import, a backup or a restore");

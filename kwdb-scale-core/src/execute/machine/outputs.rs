@@ -205,6 +205,8 @@ impl Machine {
             return None;
         }
 
+        state.comparisons.note_running(at);
+
         // A comparison that may take hours does not count against the time limit of its stage.
         let effort = state.effort_of_comparison();
         if effort.may_take_long() {

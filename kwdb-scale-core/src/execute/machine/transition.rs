@@ -581,7 +581,7 @@ impl Transition<'_> {
 
         let occasion = self.state.comparisons.wanted();
         let effort = self.state.effort_of_comparison();
-        self.state.comparisons.finish(comparison.clone(), effort);
+        self.state.comparisons.finish(comparison.clone(), effort, self.at);
         if effort.may_take_long() {
             self.state.timers.restart(self.at);
         }

@@ -13,6 +13,7 @@ use crate::util::time::later;
 /// Interval between polls while ranges drop replicas, and when the leaving nodes are almost empty.
 const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
 const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_millis(20);
+const POLLS_PER_CHECK: i32 = 3;
 
 /// Returns the time limit of the current step, or of another stage of the run, such as an undo. It is longer
 /// if the stage must wait for an interrupted action to end, or for an unanswered mark or recommission that
@@ -71,6 +72,10 @@ fn usual_interval(state: &State) -> SignedDuration {
     match &state.work {
         // The guard must notice a failed member quickly, so it gets the short interval too.
         _ if state.stage == Stage::Step && state.is_guarding() => poll.min(NEAR_THE_END),
+        // Each of these polls inspects the hosts, and a finished comparison may wait for hours.
+        _ if state.comparisons.hold().is_some() => {
+            poll.saturating_mul(POLLS_PER_CHECK).max(scan_pause(state))
+        }
         Work::Empty(_) if state.guard.is_recommissioned() => poll.max(scan_pause(state)),
         Work::Empty(work) => interval_of_removal(&work.removal, poll),
         Work::MarkGone(work) if !work.gate.reads_health => poll,

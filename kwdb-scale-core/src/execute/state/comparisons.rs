@@ -1,13 +1,20 @@
 //! Remembers when a run compares the rows of time-series replicas. It does so once for each occasion.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
 
 use crate::comparison::{Comparison, Effort, series_ranges};
 use crate::fact::Fact;
 use crate::journal::Ledger;
-use crate::observation::Observation;
+use crate::observation::gone::is_down;
+use crate::observation::{Node, Observation};
 use crate::plan::Step;
-use crate::topology::RangeId;
+use crate::topology::{NodeClass, NodeId, RangeId};
+use crate::util::time::later;
+
+const SHORTEST_HOLD: SignedDuration = SignedDuration::from_mins(5);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::execute) enum Occasion {
@@ -30,6 +37,9 @@ pub(in crate::execute) struct Comparisons {
     /// The change copies no time-series range, or a person wants its repair without a count.
     is_needless: bool,
     wanted: Option<Occasion>,
+    running_since: Option<Timestamp>,
+    /// The start time of each healthy member's process, at the last poll.
+    processes: BTreeMap<NodeId, Timestamp>,
     last: Option<Finished>,
     /// The ranges that have refused an earlier change. They may refuse this one without a long comparison.
     doubted: Vec<RangeId>,
@@ -43,6 +53,32 @@ struct Finished {
     occasion: Occasion,
     effort: Effort,
     comparison: Arc<Comparison>,
+    hold: Option<Hold>,
+}
+
+/// A proof that is finished, and waits for the other checks to pass. Waiting for as long as it took is never
+/// worse than making it again.
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::execute) struct Hold {
+    pub(in crate::execute) length: SignedDuration,
+    since: Timestamp,
+    /// The start times of the processes that were counted.
+    processes: BTreeMap<NodeId, Timestamp>,
+}
+
+impl Hold {
+    pub(in crate::execute) fn lasts_at(&self, at: Timestamp) -> bool {
+        at < later(self.since, self.length)
+    }
+
+    /// Returns a counted member that is down or has restarted. It may have lost rows since.
+    pub(in crate::execute) fn find_fallen(&self, obs: &Observation) -> Option<NodeId> {
+        let has_fallen = |node: &&Node| {
+            let Some(counted) = self.processes.get(&node.id) else { return false };
+            is_down(obs, node) || node.started_at.known().is_some_and(|started| started > counted)
+        };
+        obs.nodes.values().find(has_fallen).map(|node| node.id)
+    }
 }
 
 impl Finished {
@@ -64,6 +100,9 @@ impl Comparisons {
         if obs.ranges.known().is_some() {
             self.series_ranges = Some(series_ranges(obs).count());
         }
+
+        let healthy = obs.of_class(NodeClass::Member).filter(|node| node.is_healthy() == Fact::Known(true));
+        self.processes = healthy.filter_map(|node| Some((node.id, *node.started_at.known()?))).collect();
 
         // A member that the proof has had to leave out may have returned without its rows.
         if self.last.take_if(|last| last.has_missed_a_member_of(obs)).is_some() {
@@ -98,6 +137,23 @@ impl Comparisons {
 
     pub(in crate::execute) fn allow_copying(&mut self) {
         self.is_outdated = false;
+        self.end_hold();
+    }
+
+    pub(in crate::execute) fn hold(&self) -> Option<&Hold> {
+        self.last.as_ref()?.hold.as_ref()
+    }
+
+    pub(in crate::execute) fn end_hold(&mut self) {
+        if let Some(last) = &mut self.last {
+            last.hold = None;
+        }
+    }
+
+    /// Drops a proof that can no longer be used, so that nothing is copied without another.
+    pub(in crate::execute) fn abandon_proof(&mut self) {
+        self.last = None;
+        self.is_outdated = true;
     }
 
     pub(in crate::execute) fn note_recommission(&mut self) {
@@ -130,11 +186,22 @@ impl Comparisons {
         self.wanted
     }
 
+    pub(in crate::execute) fn note_running(&mut self, at: Timestamp) {
+        self.running_since.get_or_insert(at);
+    }
+
     /// Keeps a comparison as the result for the occasion that has asked for it.
-    pub(in crate::execute) fn finish(&mut self, comparison: Comparison, effort: Effort) {
+    pub(in crate::execute) fn finish(&mut self, comparison: Comparison, effort: Effort, at: Timestamp) {
+        let took = at.duration_since(self.running_since.take().unwrap_or(at));
+        let hold = effort.is_proof().then(|| Hold {
+            length: took.max(SHORTEST_HOLD),
+            since: at,
+            processes: self.processes.clone(),
+        });
+
         let has_crashed = !comparison.crashes.is_empty();
         let comparison = Arc::new(comparison);
-        self.last = self.wanted.take().map(|occasion| Finished { occasion, effort, comparison });
+        self.last = self.wanted.take().map(|occasion| Finished { occasion, effort, comparison, hold });
 
         if has_crashed {
             self.fatal.clone_from(&self.last);

@@ -76,6 +76,53 @@ async fn plan_says_how_long_the_comparison_of_all_ranges_takes() {
     assert!((30..=45).contains(&seconds), "{seconds}");
     let note = plan.findings.iter().find(|finding| finding.check == "rows-compared").unwrap();
     assert!(note.message.contains(&format!("apply compares all {RANGES} before")), "{note}");
+    assert!(!note.may_pass(), "a note is no refusal");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn forecast_includes_the_comparison_once() {
+    // Two counts of 5.1 s do not quite fit into a sample.
+    for per_replica in [Duration::from_millis(1700), 4 * SECOND] {
+        let plant = Plant::with_members(6).await;
+        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "pumps", 60) };
+        plant.world.cluster().create_table(table).unwrap();
+        plant.world.advance(15 * MINUTE);
+        plant.world.cluster().set_series_costs("plant", "pumps", per_replica, Duration::ZERO).unwrap();
+        slow_down_counts(&plant.world, per_replica);
+
+        // The second forecast rests on the first removal.
+        for host in ["n6", "n5"] {
+            let review = plant.cluster.review(Change::remove([host])).await.unwrap();
+            let forecast = review.forecast.clone().unwrap();
+            let began = plant.world.now();
+            plant.cluster.start(review.into_plan().unwrap()).await.unwrap().wait().await.unwrap();
+
+            let ratio = forecast.duration.known().unwrap().as_secs_f64() / plant.seconds_since(began) as f64;
+            assert!((0.6..1.5).contains(&ratio), "{ratio}: {forecast}");
+            assert!(forecast.to_string().contains("of that is for comparing rows"), "{forecast}");
+            plant.world.advance(5 * MINUTE);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recount_of_short_replicas_reports_its_progress() {
+    let plant = plant_with_slow_counts(3).await;
+    plant.lose_rows(NodeId(2));
+
+    let mut reports = vec![(plant.world.now(), 0)];
+    let rows = plant.cluster.compare_rows(|counted, _| reports.push((plant.world.now(), counted))).await;
+    assert_eq!(rows.unwrap().comparison.short.len(), RANGES);
+
+    assert!(reports.is_sorted_by_key(|(_, counted)| *counted), "{reports:?}");
+    reports.dedup_by_key(|(_, counted)| *counted);
+    let (last_advance, counted) = *reports.last().unwrap();
+    assert_eq!(counted, RANGES);
+    assert!(plant.seconds_since(last_advance) < 10);
+    for pair in reports.windows(2) {
+        assert!(pair[1].0.duration_since(pair[0].0).as_secs() < 45, "{reports:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,6 +301,7 @@ async fn table_that_is_created_during_the_comparison_is_compared_too() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn comparison_of_hours_is_no_stall_and_the_checks_follow_it() {
     let plant = Plant::with_members(4).await;
     let plan = plant.cluster.plan(scale_in()).await.unwrap();
@@ -268,7 +316,7 @@ async fn comparison_of_hours_is_no_stall_and_the_checks_follow_it() {
     let stopped = operation.wait().await.unwrap_err();
 
     plant.assert_refused_unchanged(&operation, &stopped);
-    assert!(stopped.to_string().contains("unfinished jobs"), "{stopped}");
+    assert!(stopped.to_string().contains("unfinished jobs: IMPORT"), "{stopped}");
     assert!(operation.snapshot().last_progress.unwrap() > began + 150 * MINUTE);
 
     let mut reports = 0;

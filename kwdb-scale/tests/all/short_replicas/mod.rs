@@ -6,6 +6,7 @@
 mod crashes;
 mod distance;
 mod grown;
+mod jobs;
 mod repairs;
 mod resumes;
 mod rewrite;

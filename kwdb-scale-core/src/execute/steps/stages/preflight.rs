@@ -77,6 +77,10 @@ pub(in crate::execute) fn build_poll(state: &State, checks: Checks, at: Timestam
 /// Passes if the cluster still matches the plan and no check refuses. `polls` counts the attempts that have
 /// failed, because a mismatch may be brief.
 pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
+    if let Some(stop) = rows::stop_if_proof_is_void(ctx) {
+        return stop;
+    }
+
     let answered = gateway_views(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
     if answered < ctx.state.views_needed() && *polls < verdict::TRIES {
         *polls += 1;
@@ -89,9 +93,10 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(drift_from_restarts(&plan, ctx.obs));
     let refusing: Vec<&Finding> = assessment.refusals().collect();
-    let refusals: Vec<String> =
-        refusing.iter().map(ToString::to_string).chain(changes_in_old_data(&plan, ctx.obs)).collect();
-    if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
+    let changed_old_data = changes_in_old_data(&plan, ctx.obs);
+    let is_as_planned = drift.is_empty() && changed_old_data.is_empty() && assessment.change == plan.change;
+    let refusals: Vec<String> = refusing.iter().map(ToString::to_string).chain(changed_old_data).collect();
+    if is_as_planned && refusals.is_empty() {
         schedule_comparison(ctx, &plan);
         if ctx.state.is_comparison_due() {
             return Verdict::Again;
@@ -103,9 +108,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         }
 
         ctx.state.comparisons.allow_copying();
-        crate::execute::steps::workload::streams::record_gaps(ctx);
-        ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
-        return Verdict::Done(outcome);
+        return admit(ctx, outcome);
     }
 
     // The rows are compared only once, so another poll would not change their refusal.
@@ -113,6 +116,17 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         refusing.iter().find(|finding| comparison::CHECKS.contains(&finding.check.as_str()))
     {
         return rows::refuse(ctx, refusal, refusals);
+    }
+
+    if is_as_planned && let Some(wait) = rows::wait_to_keep_proof(ctx, &assessment) {
+        *polls = 0;
+        if !ctx.state.ending.is_pausing() {
+            return wait;
+        }
+
+        // Only an admitted operation can pause. Its checks have passed before the comparison.
+        ctx.state.comparisons.abandon_proof();
+        return admit(ctx, "the pause has ended the wait, so a resume compares the rows again".to_owned());
     }
 
     // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
@@ -143,6 +157,12 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     let message = format!("the plan no longer matches the cluster{why}; nothing was done");
     let advice = advice_after_refusal(&plan, ctx.obs);
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![advice.to_owned()])
+}
+
+fn admit(ctx: &mut Ctx<'_>, outcome: String) -> Verdict {
+    crate::execute::steps::workload::streams::record_gaps(ctx);
+    ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
+    Verdict::Done(outcome)
 }
 
 /// Chooses when to look for short replicas, by comparing the rows of time-series replicas. That is usually

@@ -11,6 +11,8 @@ use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::journal::{Ledger, StopReason, Stopped};
 use crate::policy::TS_REBALANCE;
 use crate::request::Request;
+use crate::warning::{Warning, WarningKind};
+use crate::words::in_words;
 
 /// Returns `true` if the next mark or join waits for a comparison. A repair never does.
 pub(in crate::execute) fn must_be_compared(state: &State) -> bool {
@@ -54,6 +56,35 @@ pub(super) fn await_comparison(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Op
     Some(Verdict::Wait("the rows of time-series replicas to be compared".to_owned()))
 }
 
+/// Stops if a member has gone down or restarted since a proof counted it.
+pub(super) fn stop_if_proof_is_void(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let node = ctx.state.comparisons.hold()?.find_fallen(ctx.obs)?;
+    let why = format!("{node} went down after its time-series rows were compared");
+
+    ctx.warn_without_note(Warning::new(WarningKind::RowsNotCompared, why.clone()).with_node(node));
+    Some(Verdict::Stop(stop(ctx.state, &why, Vec::new(), advise_starting_over(ctx.state))))
+}
+
+/// Waits for refusals that may pass, such as a job, because a new attempt would have to make the proof again.
+/// Returns `None` if there is no proof to keep, or no hope for it.
+pub(super) fn wait_to_keep_proof(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
+    let hold = ctx.state.comparisons.hold()?;
+    let first = assessment.refusals().next()?;
+    if !hold.lasts_at(ctx.at) || !assessment.refusals().all(Finding::may_pass) {
+        return None;
+    }
+
+    ctx.note(format!(
+        "the rows are compared, but the check {} refuses now; waiting for up to {}, so that they need not be \
+         compared again",
+        first.check,
+        in_words(hold.length)
+    ));
+    // This wait has its own limit, which may be longer than that of the stage.
+    ctx.state.timers.restart(ctx.at);
+    Some(Verdict::Wait(format!("the checks to pass: {}", first.message)))
+}
+
 /// Stops at once if the comparison refuses, because another poll would not change it.
 pub(super) fn stop_if_refused(ctx: &Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
     let refusal =
@@ -87,10 +118,12 @@ pub(in crate::execute) fn stop_if_cut_short(
     }
 
     let cut = comparison.describe_cut(effort)?;
+    Some(stop(state, &cut, vec![comparison.to_string()], advise_starting_over(state)))
+}
+
+fn advise_starting_over(state: &State) -> String {
     let again = if state.stage == Stage::Preflight { "make a new plan" } else { "resume" };
-    let advice =
-        format!("once status shows that all members are up, {again}; the comparison then starts over");
-    Some(stop(state, &cut, vec![comparison.to_string()], advice))
+    format!("once status shows that all members are up, {again}; the comparison then starts over")
 }
 
 /// Refuses a new operation for a finding of its comparison.

@@ -193,6 +193,7 @@ pub(in crate::execute) fn decide_continuation(
         if let Some(verdict) = await_passing_checks(ctx, &checks, polls) {
             return verdict;
         }
+        ctx.state.comparisons.end_hold();
         *is_checked = true;
         return Verdict::Again;
     }
@@ -222,8 +223,11 @@ fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> 
     if is_still_marked(ctx) {
         return None;
     }
-    if let Some(stop) = rows::stop_if_refused(ctx, &assessment) {
+    if let Some(stop) = rows::stop_if_refused(ctx, &assessment).or_else(|| rows::stop_if_proof_is_void(ctx)) {
         return Some(stop);
+    }
+    if let Some(wait) = rows::wait_to_keep_proof(ctx, &assessment) {
+        return Some(wait);
     }
     let Some(first_refusal) = assessment.refusals().next() else {
         return rows::await_comparison(ctx, &assessment);
@@ -232,7 +236,9 @@ fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> 
     *polls += 1;
     // Wait longer for refusals that may pass by themselves: ranges may still be regaining the replicas that
     // they dropped before the pause.
-    let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
+    let has_waited_with_proof = ctx.state.comparisons.hold().is_some();
+    let has_time =
+        !has_waited_with_proof && ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
     if *polls < POLLS_TO_STOP || (has_time && assessment.refusals().all(Finding::may_pass)) {
         return Some(Verdict::Wait(format!("the checks to pass: {}", first_refusal.message)));
     }
