@@ -68,7 +68,7 @@ impl<'a> Inspected<'a> {
     /// cluster, which says nothing against a store whose log names ours.
     pub fn other_site(self, ours: &ClusterId) -> Option<Sighting> {
         let setup = &self.facts.setup;
-        let other = setup.cluster.as_ref().filter(|answer| *answer != ours)?;
+        let other = setup.site.cluster().filter(|answer| *answer != ours)?;
         (!setup.logged_clusters.contains(ours)).then(|| Sighting::OtherCluster(other.clone()))
     }
 

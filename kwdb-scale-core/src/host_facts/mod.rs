@@ -14,6 +14,7 @@ pub(crate) mod network;
 mod process;
 mod setup;
 mod signs;
+pub(crate) mod site;
 mod start;
 mod users;
 mod words;

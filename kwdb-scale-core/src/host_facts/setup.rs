@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::network::Reach;
+use super::site::SiteAnswer;
 use super::{Limit, Surroundings};
 use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
@@ -13,8 +14,7 @@ use crate::topology::{Address, ClusterId};
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Setup {
-    /// The cluster that answers the host at a member's address. `None` if it could not ask.
-    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) site: SiteAnswer,
     /// The clusters that the logs in its stores name. Logs can lie elsewhere, or be gone.
     pub(crate) logged_clusters: BTreeSet<ClusterId>,
     /// The machine's own host name.

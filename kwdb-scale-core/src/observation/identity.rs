@@ -41,7 +41,7 @@ impl Mismatch {
     /// is, or if that cannot be told.
     pub fn find(obs: &Observation, facts: &HostFacts, address: &Address) -> Option<Self> {
         if let Some(ours) = obs.cluster_id.known()
-            && let Some(mismatch) = Self::of_cluster(&facts.host, facts.setup.cluster.as_ref(), ours)
+            && let Some(mismatch) = Self::of_cluster(&facts.host, facts.setup.site.cluster(), ours)
         {
             return Some(mismatch);
         }
@@ -146,6 +146,13 @@ impl Observation {
             "by its log, the store of host {} was last used by another cluster, {other}",
             facts.host
         ))
+    }
+
+    /// Says why a host that was asked could not show that it belongs to this cluster.
+    #[doc(hidden)]
+    pub fn describe_unproven_site(facts: &HostFacts) -> Option<String> {
+        let why = facts.setup.site.failure()?;
+        Some(format!("it is unknown whether the login for host {} leads to this cluster: {why}", facts.host))
     }
 
     /// Returns the observation without host facts that were read from the wrong machine. For example, if the

@@ -66,6 +66,9 @@ pub enum Untested {
     Rows,
     /// `VACUUM TS DATABASES` may run, because your source of facts does not list the running statements.
     Statements,
+    /// The answer may be about another site with the same addresses: the host could not ask for its cluster, or no
+    /// seed has answered and the configuration has no `id`.
+    Site,
 }
 
 impl Answer {

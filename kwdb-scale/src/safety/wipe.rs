@@ -134,6 +134,10 @@ impl Cluster {
             }
             let is_first_node_of_host = inspected.insert(host);
             if is_first_node_of_host {
+                if let Some(why) = Observation::describe_unproven_site(&facts) {
+                    note_once(untested, Untested::Site);
+                    answer.evidence.push(why);
+                }
                 answer = answer.with_directories(observation, &facts);
             }
 

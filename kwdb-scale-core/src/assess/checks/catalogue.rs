@@ -812,6 +812,17 @@ static CATALOGUE: &[Check] = &[
         run: hosts::find_mismatches,
     },
     Check {
+        name: "site-unproven",
+        what: "at least one host could ask which cluster answers it",
+        source: "sites that are built from one template share their addresses, and may share a CA",
+        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
+        repair: Same,
+        inputs: &[Cluster, Hosts],
+        when: &[Plan, Start],
+        subject: None,
+        run: hosts::warn_if_site_is_unproven,
+    },
+    Check {
         name: "hosts-of-members",
         what: "every host of a member and the `control_host` could be inspected",
         source: "unknown is never a pass",

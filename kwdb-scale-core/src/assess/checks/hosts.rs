@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Problem;
 use super::subjects::{comma_separated, is_installed_by, joining, reinspect_cure};
+use super::{Problem, truncated_list};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
+use crate::host_facts::site::NoAnswer;
 use crate::observation::Mismatch;
 use crate::topology::{HostName, NodeClass, is_wildcard_host};
 use crate::version::Version;
@@ -63,7 +64,42 @@ pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
 
 /// A bare machine cannot ask, so only the members' hosts show where the logins lead.
 fn are_joining_proven(cx: &Context<'_>) -> bool {
-    cx.change.add.iter().all(|host| cx.host_facts(host).is_some_and(|facts| facts.setup.cluster.is_some()))
+    cx.change
+        .add
+        .iter()
+        .all(|host| cx.host_facts(host).is_some_and(|facts| facts.setup.site.cluster().is_some()))
+}
+
+/// One host that names the cluster is enough, because the logins of a site take one route.
+pub(super) fn warn_if_site_is_unproven(cx: &Context<'_>) -> Vec<Problem> {
+    let inspected = Vec::from_iter(cx.obs.hosts.values().filter_map(Fact::known));
+    let has_answered = |facts: &&HostFacts| facts.setup.site.cluster().is_some();
+    if inspected.iter().any(has_answered) || inspected.iter().any(|facts| is_closed_by_installer(facts)) {
+        return Vec::new();
+    }
+
+    let failures =
+        Vec::from_iter(inspected.iter().filter_map(|facts| Some((facts.setup.site.failure()?, &facts.host))));
+    let Some((why, host)) = failures.iter().min() else { return Vec::new() };
+
+    let message = format!(
+        "no host could ask which cluster it reaches, so the logins may lead to another site with the same \
+         addresses; on {host}, {why}"
+    );
+    let evidence = failures.iter().map(|(why, host)| format!("{host}: {why}"));
+    let problem = Problem::new(message).evidence(truncated_list(evidence, cx.policy.list_ranges));
+    vec![problem.cure(why.cure())]
+}
+
+/// KWDB's installer leaves the keys and the container to its own account and to root. Other checks refuse a change
+/// that would act on such a host without sudo.
+fn is_closed_by_installer(facts: &HostFacts) -> bool {
+    let Some(machine) = facts.machine.as_deref() else { return false };
+    let is_installed = machine.installed != Fact::Known(None);
+    let is_root = machine.user.known().is_some_and(|user| user == "root");
+    let may_be_denied =
+        matches!(facts.setup.site.failure(), Some(NoAnswer::LoginCannotRead | NoAnswer::Silence));
+    is_installed && !is_root && may_be_denied
 }
 
 fn is_at_other_site(cx: &Context<'_>, host: &HostName) -> bool {

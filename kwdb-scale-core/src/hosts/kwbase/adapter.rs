@@ -448,15 +448,15 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let mut question = inspect::question(host, self.ca_key_path_on(&host.name), also, at_first);
         question.cluster = self.transport.question_for_inspection(&host.name);
         let mut report = self.probe_once(host, &question).await?;
-        let cluster = report.setup.cluster.clone();
+        let site = report.setup.site.clone();
         if question.cluster.is_some() {
-            self.transport.note_answer(&host.name, cluster.as_ref());
+            self.transport.note_answer(&host.name, site.cluster());
         }
 
         if at_first != when_needed && sudo::lacks_root(host, &report) {
             report =
                 self.probe_once(host, &Question { may_root: when_needed, cluster: None, ..question }).await?;
-            report.setup.cluster = cluster;
+            report.setup.site = site;
         }
         Ok(report)
     }

@@ -12,6 +12,7 @@ use super::network::{addresses, listener, resolved_ips};
 use super::processes::processes;
 use super::{Question, users};
 use crate::fact::Fact;
+use crate::host_facts::site::SiteAnswer;
 use crate::host_facts::{
     ClockOffset, Container, DirectoryUse, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits,
     Listener, Machine, NodeProcess, Owner, Rights, SUDO_NOT_ASKED, Setup, Space, StoreContent, StoreFacts,
@@ -197,7 +198,7 @@ fn read_items(
         can_authenticate,
         machine,
         setup: Setup {
-            cluster: outer.one("cluster").filter(|id| !id.is_empty()).map(|id| ClusterId::new(text(id))),
+            site: outer.one("cluster").map(SiteAnswer::parse).unwrap_or_default(),
             logged_clusters: inner.all("logged-cluster").iter().map(|id| ClusterId::new(text(id))).collect(),
             own_ips: resolved_ips(&inner),
             is_simulated: is_simulator(&inner),

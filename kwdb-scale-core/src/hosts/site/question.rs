@@ -49,7 +49,7 @@ impl ExpectedCluster {
         &self.id
     }
 
-    /// Returns a shell command that prints an id or nothing. A host without `timeout` cannot ask.
+    /// Returns a shell command that prints an id, a reason or nothing. A host without `timeout` cannot ask.
     pub(super) fn question_for(&self, host: &KwbaseHost) -> String {
         let seconds = if self.lost.contains(&host.name) { LONGEST_SECS_IF_LOST } else { LONGEST_SECS };
         let certs_dir = match &host.security {
@@ -76,6 +76,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+    use crate::host_facts::site::{NoAnswer, SiteAnswer};
     use crate::testing::{programs, shellcheck};
 
     const NORTH: &str = "00000001-0000-4000-8000-000000000001";
@@ -122,10 +123,15 @@ mod tests {
     }
 
     #[test]
-    fn host_without_the_certificate_of_root_tries_no_login() {
-        let security = Security::Certs { certs_dir: "/nonexistent".to_owned() };
+    fn host_without_the_certificate_of_root_says_so_and_tries_no_login() {
+        for (certs_dir, why) in [("/", NoAnswer::NoCertificate), ("/nonexistent", NoAnswer::LoginCannotRead)]
+        {
+            let security = Security::Certs { certs_dir: certs_dir.to_owned() };
 
-        assert_eq!(answer(&ExpectedCluster::new(NORTH.into(), addresses("south")), security), "");
+            let printed = answer(&ExpectedCluster::new(NORTH.into(), addresses("south")), security);
+
+            assert_eq!(SiteAnswer::parse(&printed), SiteAnswer::Failed(why));
+        }
     }
 
     #[test]

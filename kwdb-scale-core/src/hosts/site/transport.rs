@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::question::{ExpectedCluster, LONGEST_SECS};
+use crate::host_facts::site::SiteAnswer;
 use crate::hosts::command::{KwbaseHost, quote};
 use crate::observation::Mismatch;
 use crate::ports::{
@@ -94,7 +95,7 @@ impl Site {
         let question = self.expected.question_for(host);
         let expected = quote::quote(self.expected.id().as_str());
         let script = format!(
-            "found=$({question})\necho \"$0 $found\"\n[ -z \"$found\" ] || [ \"$found\" = {expected} ] || exit 1\nexec \"$@\""
+            "found=$({question})\necho \"$0 $found\"\ncase $found in ''|'?'*|{expected}) ;; *) exit 1 ;; esac\nexec \"$@\""
         );
 
         let argv = ["sh", "-c", &script, NAME].map(str::to_owned);
@@ -116,7 +117,7 @@ fn take_answer(stdout: &mut String) -> Option<ClusterId> {
     let (before, rest) = stdout.split_once(NAME)?;
     let (id, after) = rest.split_once('\n')?;
 
-    let answer = id.split_whitespace().next().map(ClusterId::new);
+    let answer = SiteAnswer::parse(id).cluster().cloned();
     *stdout = [before, after].concat();
     answer
 }

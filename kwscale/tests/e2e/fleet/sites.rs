@@ -143,6 +143,17 @@ impl<'a> Sites<'a> {
         if self.north.identity.is_secure { "--certificates issue" } else { "" }
     }
 
+    /// The question runs as the owner of `kwbase`, who then cannot read root's key.
+    fn hide_site_behind_owner_of_program(&self) {
+        let check = "check scale-out db4 --install --certificates issue --wait-healthy 5m --verbose";
+        let as_installed = self.run(Astray::Nothing, check).exit(0);
+        assert!(!as_installed.to_string().contains("site-unproven"), "{as_installed}");
+
+        self.south.root_on_members("chown ops: /usr/local/kaiwudb/bin/kwbase");
+        self.run(Astray::Ssh, check).says(&["[site-unproven]", "the owner of its file"]);
+        self.south.root_on_members("chown kaiwudb: /usr/local/kaiwudb/bin/kwbase");
+    }
+
     fn try_to_install(&self) {
         let change = format!("scale-out db4 --install --no-await-balance {}", self.certificates());
         let apply = self.plan(&change);
@@ -272,6 +283,9 @@ impl Fleet<'_> {
 pub(crate) fn other_site_stays_unchanged(case: &Case, is_secure: bool) {
     let Some(sites) = Sites::up(case, is_secure) else { return };
 
+    if is_secure {
+        sites.hide_site_behind_owner_of_program();
+    }
     sites.try_to_install();
     sites.try_to_remove();
     sites.try_to_wipe();

@@ -332,7 +332,7 @@ fn stop_if_other_machine(ctx: &Ctx<'_>, facts: &HostFacts) -> Option<Verdict> {
     let entry = ctx.state.ledger.plan.request.inventory.hosts.get(&facts.host)?;
     // A poll need not have read the cluster's id.
     let other_site =
-        Mismatch::of_cluster(&facts.host, facts.setup.cluster.as_ref(), &ctx.state.ledger.plan.cluster_id);
+        Mismatch::of_cluster(&facts.host, facts.setup.site.cluster(), &ctx.state.ledger.plan.cluster_id);
     let mismatch =
         other_site.or_else(|| Mismatch::find(ctx.obs, facts, &entry.address)).filter(Mismatch::is_certain)?;
     Some(Verdict::stop_with(StopReason::GateClosed, mismatch.to_string(), Vec::new(), vec![mismatch.cure()]))
