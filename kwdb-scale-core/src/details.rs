@@ -14,6 +14,10 @@ use crate::topology::{Address, ClusterId, HostName, Locality, NodeId};
 use crate::util::port_error::PortErrorKind;
 use crate::version::Version;
 
+/// The name of the check that reports [`Configuration::unheard_seeds`].
+#[doc(hidden)]
+pub const UNHEARD_SEED_CHECK: &str = "seed-unheard";
+
 const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
 /// Facts about a cluster that [`Observation`] has no fields for.
@@ -88,6 +92,9 @@ pub struct Configuration {
     pub neighbours: BTreeSet<ClusterId>,
     /// `true` if it names the cluster's id.
     pub has_id: bool,
+    /// The seeds that have failed, if only a host's address has led to this cluster, and nothing confirms that it
+    /// is the one that is meant.
+    pub unheard_seeds: Vec<Address>,
 }
 
 /// The settings of a host.

@@ -1,5 +1,6 @@
 //! Configuration of a source: seeds, user, security and timeouts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
@@ -13,6 +14,7 @@ use crate::SqlSource;
 #[must_use]
 pub struct SqlSourceBuilder {
     pub(crate) seeds: Vec<Address>,
+    pub(crate) awaited_seeds: BTreeSet<Address>,
     pub(crate) user: String,
     pub(crate) database: String,
     pub(crate) application_name: String,
@@ -28,6 +30,7 @@ impl SqlSourceBuilder {
     pub(crate) fn new(seeds: Vec<Address>) -> Self {
         Self {
             seeds,
+            awaited_seeds: BTreeSet::new(),
             user: "root".to_owned(),
             database: "system".to_owned(),
             application_name: "kwdb-scale".to_owned(),
@@ -95,6 +98,13 @@ impl SqlSourceBuilder {
     /// Sets the idle time before TCP keepalive probes are sent (default: 15 s).
     pub fn keepalive(mut self, idle: Duration) -> Self {
         self.keepalive = idle;
+        self
+    }
+
+    /// Names the seeds that get their whole timeout, however quickly another one answers.
+    #[doc(hidden)]
+    pub fn awaited_seeds(mut self, seeds: BTreeSet<Address>) -> Self {
+        self.awaited_seeds = seeds;
         self
     }
 

@@ -1,6 +1,6 @@
 //! Implements the fact and settings ports, with one connection per node.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -41,6 +41,7 @@ pub struct SqlSource {
 
 struct Inner {
     seeds: Vec<Address>,
+    awaited_seeds: BTreeSet<Address>,
     connector: Connector,
     deadline: Duration,
     nodes: Mutex<HashMap<Address, Arc<Slot>>>,
@@ -91,9 +92,9 @@ impl SqlSource {
 
     pub(crate) fn new(builder: SqlSourceBuilder) -> Result<Self, PortError> {
         let connector = Connector::new(&builder)?;
-        let SqlSourceBuilder { seeds, deadline, .. } = builder;
+        let SqlSourceBuilder { seeds, awaited_seeds, deadline, .. } = builder;
         Ok(Self {
-            inner: Arc::new(Inner { seeds, connector, deadline, nodes: Mutex::default() }),
+            inner: Arc::new(Inner { seeds, awaited_seeds, connector, deadline, nodes: Mutex::default() }),
             expected: None,
         })
     }
@@ -220,7 +221,8 @@ impl SqlSource {
         let mut connected_seeds = self.connect_to_others(gateway);
         // Completes only if the first query should move on to another seed.
         let give_up_for_another_seed = async {
-            let may_move_on = is_first_query && connected_seeds.recv().await.is_some();
+            let is_replaceable = is_first_query && !self.inner.awaited_seeds.contains(gateway);
+            let may_move_on = is_replaceable && connected_seeds.recv().await.is_some();
             if !may_move_on {
                 std::future::pending::<()>().await;
             }

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
+use kwdb_scale_core::assess::{Finding, check_configuration};
+use kwdb_scale_core::details::{Details, UNHEARD_SEED_CHECK};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{FactSource, Journals, PortError, PortErrorKind, other_cluster_error};
@@ -180,6 +182,29 @@ impl Cluster {
         );
         let cure = "check the route or VPN, and put the id of the cluster that you mean into [cluster]";
         Err(Error::refused("journals-shared", &message, cure, vec![Cure::Person(cure.to_owned())]))
+    }
+
+    /// Returns the finding of a plan if the observed cluster may be another site than the seed's.
+    pub(crate) fn find_unheard_seed(&self, observation: &Observation) -> Option<Finding> {
+        let mut details = Details::default();
+        details.configuration.unheard_seeds = self.0.ownership.evidence().unheard_seeds(observation);
+        if self.0.access.real().is_none() || details.configuration.unheard_seeds.is_empty() {
+            return None;
+        }
+
+        // The checks ignore a configuration that has neither hosts nor seeds.
+        details.configuration.seeds = details.configuration.unheard_seeds.clone();
+        let findings = check_configuration(observation, &details, &self.empty_request());
+        findings.into_iter().find(|finding| finding.check == UNHEARD_SEED_CHECK)
+    }
+
+    /// Refuses a change that has no plan, like a plan would be.
+    pub(crate) fn must_have_heard_seed(&self, observation: &Observation) -> Result<(), Error> {
+        let Some(Finding { check, message, cure, .. }) = self.find_unheard_seed(observation) else {
+            return Ok(());
+        };
+        let cure = cure.unwrap_or_default();
+        Err(Error::refused(&check, &message, &cure, vec![Cure::Person(cure.clone())]))
     }
 
     pub(crate) async fn must_be_cluster(&self, wanted: &ClusterId) -> Result<(), Error> {

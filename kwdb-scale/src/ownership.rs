@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kwdb_scale_core::execute::{Record, SeedRules};
+use kwdb_scale_core::execute::{Record, SeedAnswers, SeedRules};
 use kwdb_scale_core::kwbase::ExpectedCluster;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Journals, PortError};
 use kwdb_scale_core::request::Inventory;
@@ -33,6 +34,7 @@ pub(crate) enum Owner {
 pub(crate) struct Evidence {
     configured_id: Option<ClusterId>,
     answer: Option<ClusterId>,
+    seed_answers: SeedAnswers,
     seeds: Addresses,
     hosts: Addresses,
     /// By the id of the journal, so the newest is last.
@@ -232,10 +234,8 @@ impl Evidence {
             return rules;
         }
 
-        // Behind a tunnel, the hosts' addresses may be those of another site.
-        if !self.hosts.is_empty() {
-            rules.deciding = &self.seeds - &self.hosts;
-        }
+        rules.deciding = self.deciding_seeds();
+        rules.answers = self.seed_answers.clone();
 
         rules.journalled.clone_from(&self.fallback_seeds);
         rules.journalled.extend(self.spares());
@@ -245,6 +245,28 @@ impl Evidence {
             }
         }
         rules
+    }
+
+    fn deciding_seeds(&self) -> Addresses {
+        deciding_seeds(self.configured_id.as_ref(), &self.seeds, &self.hosts)
+    }
+
+    /// Returns the seeds that should have named the cluster, if only a host's address has led to the observed one,
+    /// and nothing confirms that it is ours.
+    pub(crate) fn unheard_seeds(&self, observation: &Observation) -> Vec<Address> {
+        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
+        let deciding = self.deciding_seeds();
+
+        let named = BTreeSet::from_iter(self.seeds.iter().filter_map(|seed| self.seed_answers.of(seed)));
+        let is_confirmed = if named.is_empty() {
+            // The address of a node takes the same route as those of the hosts, so it is no tunnel.
+            let is_of_a_node =
+                |seed| observation.nodes.values().any(|node| node.sql_address.known() == Some(seed));
+            deciding.iter().all(is_of_a_node) || self.clusters_on_our_machines() == BTreeSet::from([cluster])
+        } else {
+            named.contains(cluster)
+        };
+        if is_confirmed { Vec::new() } else { Vec::from_iter(deciding) }
     }
 
     /// Returns the configured addresses that were no lasting members in our last operation, each with our
@@ -297,6 +319,12 @@ impl Summary {
         let gateways = plan.gateways.iter().map(|gateway| gateway.sql_address.clone()).collect();
         Self { cluster: plan.cluster_id.clone(), listed: listed_in(inventory), before, after, gateways }
     }
+}
+
+/// Returns the seeds that say which cluster a configuration without an id means. Behind a tunnel, the hosts'
+/// addresses may be those of another site.
+pub(crate) fn deciding_seeds(id: Option<&ClusterId>, seeds: &Addresses, hosts: &Addresses) -> Addresses {
+    if id.is_some() || hosts.is_empty() { Addresses::new() } else { seeds - hosts }
 }
 
 /// Returns the RPC addresses of the nodes that were not removed when a plan was made.

@@ -39,7 +39,7 @@ pub use io::observe::{
     observe_id, observe_nodes, observe_through,
 };
 pub use io::operation::{EventStream, ExecuteError, Operation};
-pub use io::seeds::SeedRules;
+pub use io::seeds::{SeedAnswers, SeedRules};
 #[doc(hidden)]
 pub use io::survey::survey;
 pub use machine::step;

@@ -257,6 +257,7 @@ fn needed_replicas(factor: u32, members: u32) -> u32 {
 const NOT_COVERED: &[&str] = &[
     "plan-facts",
     "host-identity",
+    "seed-unheard",
     "hooks",
     "custom-check",
     "replica-rows",

@@ -30,6 +30,7 @@ pub(crate) use supplied::Supplied;
 pub(crate) use transport::Hosts;
 
 use crate::error::Error;
+use crate::ownership::deciding_seeds;
 use crate::spec::{Control, Resolved, Sql};
 
 /// The deadline for the SQL login after the TCP connection is established.
@@ -404,13 +405,20 @@ fn build_sql_source(
 ) -> Result<SqlSource, String> {
     // If no seed answers, fall back to the configured hosts, then to the members of the last operation.
     let mut seeds = resolved.seeds.clone();
-    for other in resolved.hosts.iter().filter_map(KwbaseHost::sql_address).chain(last_members) {
+    let hosts = Vec::from_iter(resolved.hosts.iter().filter_map(KwbaseHost::sql_address));
+    let deciding = deciding_seeds(
+        resolved.id.as_ref(),
+        &seeds.iter().cloned().collect(),
+        &hosts.iter().cloned().collect(),
+    );
+    for other in hosts.into_iter().chain(last_members) {
         if !seeds.contains(&other) {
             seeds.push(other);
         }
     }
 
     let mut builder = SqlSource::builder(seeds)
+        .awaited_seeds(deciding)
         .user(resolved.sql.user.clone())
         .connect_timeout(resolved.sql.connect_timeout)
         // Without a quorum, nodes accept connections but never answer the login. This short timeout lets the

@@ -56,6 +56,7 @@ impl Cluster {
         let spec = &real.resolved;
 
         config.has_id = spec.id.is_some();
+        config.unheard_seeds = self.0.ownership.evidence().unheard_seeds(observation);
         config.doubts.clone_from(&spec.doubts);
         // With a shared store, the folder has neither the lock nor new journals.
         if self.store().is_none() {

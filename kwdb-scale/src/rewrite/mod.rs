@@ -85,6 +85,7 @@ impl Cluster {
             ));
         };
         self.must_be_same_id(wanted, found.clone())?;
+        self.must_have_heard_seed(&observation)?;
         if let Some(crash) = Obstacle::of_crash(&status.comparison) {
             return Err(refusal(crash));
         }

@@ -122,6 +122,18 @@ fn note_once(untested: &mut Vec<Untested>, test: Untested) {
 }
 
 impl Cluster {
+    fn note_unheard_seed(
+        &self,
+        answer: &mut CoreAnswer,
+        untested: &mut Vec<Untested>,
+        observation: &Observation,
+    ) {
+        if let Some(finding) = self.find_unheard_seed(observation) {
+            note_once(untested, Untested::Site);
+            answer.evidence.insert(0, format!("{}; {}", finding.message, finding.cure.unwrap_or_default()));
+        }
+    }
+
     /// Resolves `names`, which are host names or node ids, to the ids for an `ok_to_stop` or a
     /// `safe_to_wipe`.
     fn nodes_in_question(

@@ -171,6 +171,8 @@ impl Cluster {
                 answer.objections.push(missing_proof());
             }
 
+            self.note_unheard_seed(&mut answer, &mut untested, &observation);
+
             let shared_machine = SharedMachine::find(&observation, &nodes, answer.is_yes());
             if let Some(shared) = &shared_machine {
                 answer.evidence.insert(0, shared.to_string());

@@ -81,6 +81,7 @@ impl Cluster {
             if answer.is_yes() {
                 answer.evidence.push(WATCHDOGS.to_owned());
             }
+            self.note_unheard_seed(&mut answer, &mut untested, &observation);
             Ok(Answer::new(answer, untested, observation))
         })
     }

@@ -62,6 +62,7 @@ mod store;
 mod streams;
 mod support;
 mod take_over;
+mod tunnel;
 mod usage;
 mod wipe;
 mod zones;
@@ -298,6 +299,11 @@ const SLOW: &[Entry] = &[
     ),
     both("service_account_costs_no_refused_sudo", service_account::costs_no_refused_sudo),
     both("only_seed_leaves_by_another_name", neighbours::only_seed_leaves_by_another_name),
+    sim_only("tunnel_that_is_slow_names_the_cluster", tunnel::slow_tunnel_names_the_cluster, TWO_SITES),
+    both(
+        "tunnel_that_is_dead_refuses_changes",
+        tunnel::dead_tunnel_refuses_changes_until_the_cluster_is_confirmed,
+    ),
     both("other_cluster_gets_no_action", other_cluster::every_action_is_refused),
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),

@@ -2034,6 +2034,17 @@ static CATALOGUE: &[Check] = &[
         run: configuration::report_doubts,
     },
     Check {
+        name: crate::details::UNHEARD_SEED_CHECK,
+        what: "without an `id`: a seed has answered, or a journal confirms the cluster at the hosts' addresses",
+        source: "behind a tunnel, the hosts' addresses may be those of another site",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
+        repair: Refuses(WrongTarget),
+        inputs: &[Cluster, Configuration],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: configuration::check_seed_heard,
+    },
+    Check {
         name: "journals-shared",
         what: "no other cluster uses the same journal directory",
         source: "a directory has one lock",

@@ -32,6 +32,21 @@ pub(super) fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
     doubts.map(|(message, cure)| Problem::new(message).cure(cure)).collect()
 }
 
+pub(super) fn check_seed_heard(cx: &Context<'_>) -> Vec<Problem> {
+    let seeds = cx.configuration().map(|found| found.unheard_seeds.as_slice()).unwrap_or_default();
+    let Some(cluster) = cx.obs.cluster_id.known() else { return Vec::new() };
+    if seeds.is_empty() {
+        return Vec::new();
+    }
+
+    let message = format!(
+        "the seed {} has not answered, and the hosts' addresses lead to cluster {cluster}, which may be another site",
+        super::subjects::comma_separated(seeds)
+    );
+    let cure = "put the id of the cluster that you mean into [cluster], or repair the way to the seed";
+    vec![Problem::new(message).cure(cure).after_secs(10)]
+}
+
 pub(super) fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {
     let Some(configuration) = cx.configuration().filter(|found| !found.neighbours.is_empty()) else {
         return Vec::new();

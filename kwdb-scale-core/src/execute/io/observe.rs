@@ -312,8 +312,9 @@ pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation
 /// As [`observe`].
 #[doc(hidden)]
 pub async fn observe_id(facts: &dyn FactSource, rules: &SeedRules) -> Result<ClusterId, ObserveError> {
-    let ask =
-        |seed: Address| async move { rules.unless_stranger(facts.fetch(&seed, &Query::Cluster).await?) };
+    let ask = |seed: Address| async move {
+        rules.accept_unless_stranger(facts.fetch(&seed, &Query::Cluster).await?)
+    };
     let mut turns = Turns::new(facts.seeds(), rules, ask);
 
     let mut failures = Vec::new();
@@ -416,11 +417,14 @@ async fn greet(
     avoided: &AvoidedGateways,
     seed: &Address,
 ) -> Greeting {
-    let answer =
-        match facts.fetch(seed, &Query::Cluster).await.and_then(|answer| rules.unless_stranger(answer)) {
-            Ok(answer) => answer,
-            Err(error) => return Greeting::Failed(error),
-        };
+    let answer = match facts
+        .fetch(seed, &Query::Cluster)
+        .await
+        .and_then(|answer| rules.accept_unless_stranger(answer))
+    {
+        Ok(answer) => answer,
+        Err(error) => return Greeting::Failed(error),
+    };
     let rejection = rules.reject_other_cluster(&answer);
     let (cluster_id, node) = match &answer.rows {
         Rows::Cluster(row) => (Some(row.cluster_id.clone()), Some(row.gateway_node)),

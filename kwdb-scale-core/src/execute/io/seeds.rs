@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{BoxFuture, Either, pending, select};
 use futures_util::stream::FuturesUnordered;
@@ -32,17 +32,35 @@ pub struct SeedRules {
     /// The seeds that say which cluster is meant, because the other addresses may take another route. No other
     /// address overtakes them, however slow a tunnel is.
     pub deciding: BTreeSet<Address>,
+    /// Gets the answers of the seeds.
+    pub answers: SeedAnswers,
+}
+
+/// The cluster for which each seed has last answered. Clones share it.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct SeedAnswers(Arc<Mutex<BTreeMap<Address, ClusterId>>>);
+
+impl SeedAnswers {
+    pub fn of(&self, seed: &Address) -> Option<ClusterId> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(seed).cloned()
+    }
+
+    fn note(&self, seed: &Address, cluster: &ClusterId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(seed.clone(), cluster.clone());
+    }
 }
 
 impl SeedRules {
-    /// Fails if the journals show that a seed, such as a spare that two files list, may answer for another
+    /// Notes the answer, but fails if the journals show that a seed, such as a spare that two files list, may answer for another
     /// cluster. The error is transient, because our own members may return.
-    pub(super) fn unless_stranger(&self, answer: Answer) -> Result<Answer, PortError> {
+    pub(super) fn accept_unless_stranger(&self, answer: Answer) -> Result<Answer, PortError> {
         let Rows::Cluster(row) = &answer.rows else { return Ok(answer) };
         let seed = &answer.gateway;
         let has_moved = self.journalled.get(seed).is_some_and(|cluster| *cluster != row.cluster_id);
         let is_stranger = self.strangers.get(&row.cluster_id).is_some_and(|members| members.contains(seed));
         if !has_moved && !is_stranger {
+            self.answers.note(seed, &row.cluster_id);
             return Ok(answer);
         }
 

@@ -107,6 +107,7 @@ impl Cluster {
         first: Observation,
         nodes: &[NodeId],
     ) -> Result<Observation, Error> {
+        self.must_have_heard_seed(&first)?;
         self.must_not_be_astray().await?;
 
         let clock = self.ports().clock;
