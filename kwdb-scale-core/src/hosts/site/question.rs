@@ -66,7 +66,10 @@ impl ExpectedCluster {
         words.extend(["sh", "-c", SCRIPT, "sh", &host.program, certs_dir].map(str::to_owned));
         words.push(self.answers_needed.to_string());
         words.extend(addresses.into_iter().map(Address::to_string));
-        format!("timeout {seconds} {} </dev/null 2>/dev/null", quote::line(&words))
+
+        // Behind a prefix that starts a container, the script is process 1, and so ignores SIGTERM. The braces
+        // also silence the shell's own report of the kill.
+        format!("{{ timeout -s KILL {seconds} {}; }} </dev/null 2>/dev/null", quote::line(&words))
     }
 }
 
@@ -142,6 +145,20 @@ mod tests {
 
         assert_eq!(answer(&two_silent, Security::Insecure), "");
         assert_eq!(answer(&lost, Security::Insecure), "");
+    }
+
+    #[test]
+    #[ignore = "waits for the deadlines"]
+    fn question_ends_behind_a_prefix_that_ignores_sigterm() {
+        let exec_prefix = ["sh", "-c", "trap '' TERM; sleep 600", "sh"].map(str::to_owned).into();
+        let host = KwbaseHost { exec_prefix, ..KwbaseHost::new("n1", Security::Insecure) };
+        let question = ExpectedCluster::new(NORTH.into(), addresses("south")).question_for(&host);
+
+        let script = format!("found=$({question}); echo ended");
+        let output =
+            Command::new("timeout").args(["-s", "KILL", "120", "sh", "-c", &script]).output().unwrap();
+
+        assert_eq!((&output.stdout[..], &output.stderr[..]), (&b"ended\n"[..], &b""[..]));
     }
 
     #[test]
