@@ -319,6 +319,12 @@ impl HostFacts {
         }
     }
 
+    /// Returns the host's error if the inspection has not run to its end, so that most facts are unknown.
+    #[doc(hidden)]
+    pub fn failure(&self) -> Option<&str> {
+        self.setup.failure.as_deref()
+    }
+
     /// Returns the name that the machine gives itself (`uname -n`), if it was read. A saved observation does
     /// not have it.
     pub fn machine_name(&self) -> Option<&str> {

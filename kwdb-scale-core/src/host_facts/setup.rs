@@ -14,6 +14,8 @@ use crate::topology::{Address, ClusterId};
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Setup {
+    /// The reason why the inspection has not run to its end. A stopped container is none.
+    pub(crate) failure: Option<String>,
     pub(crate) site: SiteAnswer,
     /// The clusters that the logs in its stores name. Logs can lie elsewhere, or be gone.
     pub(crate) logged_clusters: BTreeSet<ClusterId>,

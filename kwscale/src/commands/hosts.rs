@@ -40,8 +40,9 @@ pub(crate) async fn hosts(ui: &Ui, global: &Global, names: &[String]) -> Result<
         ui.show(sections.join("\n"));
     }
 
+    let has_failed = |facts: &Fact<HostFacts>| facts.known().is_none_or(|facts| facts.failure().is_some());
     let missing: Vec<&str> =
-        found.iter().filter(|(_, f)| f.known().is_none()).map(|(name, _)| name.as_str()).collect();
+        found.iter().filter(|(_, facts)| has_failed(facts)).map(|(name, _)| name.as_str()).collect();
     if missing.is_empty() {
         return Ok(Exit::Done);
     }

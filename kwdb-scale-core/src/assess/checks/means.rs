@@ -87,7 +87,7 @@ fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> 
     }
 
     match (&facts.build, &facts.can_authenticate) {
-        (Fact::Unknown(why), _) => Some(format!("no kwbase: {why}")),
+        (Fact::Unknown(why), _) => Some(format!("kwbase does not run: {why}")),
         (_, Fact::Unknown(why)) => Some(why.clone()),
         (_, Fact::Known(_)) => {
             let damage = facts.certificates().map(|dir| dir.damage(&["ca", "client.root"]));
@@ -149,6 +149,10 @@ pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 fn cure_for_kwbase(facts: &HostFacts) -> String {
+    if facts.failure().is_some() {
+        return "fix that error of the host; sudoers must have neither noexec nor log_subcmds for the login"
+            .to_owned();
+    }
     if facts.build.known().is_none() {
         return "install kwbase there, and on a secure cluster also client.root.crt and client.root.key"
             .to_owned();
@@ -199,7 +203,7 @@ fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
         Some(Fact::Unknown(why)) => Some(why.clone()),
         // Requested certificates are installed before any node is marked, so only kwbase matters here.
         Some(Fact::Known(facts)) if authority::creates_certificates(cx) && cx.change.add.contains(host) => {
-            facts.build.why_unknown().map(|why| format!("no kwbase: {why}"))
+            facts.build.why_unknown().map(|why| format!("kwbase does not run: {why}"))
         }
         Some(Fact::Known(facts)) => why_cannot_run_kwbase(cx, facts),
     };

@@ -56,7 +56,9 @@ pub(crate) struct Report {
 }
 
 pub(crate) fn all_unknown(question: &Question, why: &str) -> Report {
-    read_items(question, &[], &[], None, why)
+    let mut report = read_items(question, &[], &[], None, why);
+    report.setup.failure = Some(why.to_owned());
+    report
 }
 
 /// Parses the output of the probe, the script that inspects a host. `question` says what it was asked, and
@@ -70,10 +72,10 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
     let (extra_items, items): (Vec<&str>, Vec<&str>) =
         Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
     let Some(exit_code) = items.last().and_then(|last| last.strip_prefix('Z')) else {
-        return all_unknown(question, CUT_OFF);
+        return all_unknown(question, &with_error(CUT_OFF, stderr));
     };
     if !stdout.ends_with('\0') {
-        return all_unknown(question, CUT_OFF);
+        return all_unknown(question, &with_error(CUT_OFF, stderr));
     }
 
     // The outer part comes first, and begins with the clock. The inner part ends with `E`; if that is
@@ -87,8 +89,7 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
         read_items(question, &outer, inner, trip, NOT_REPORTED)
     } else {
         let outer = items.get(..inner_begin.unwrap_or(items.len())).unwrap_or_default();
-        let why = why_inner_part_is_missing(question, exit_code, stderr);
-        read_items(question, outer, &[], trip, &why)
+        read_without_inner_part(question, outer, exit_code, stderr, trip)
     };
 
     let also = extra_items.iter().filter_map(|item| item.strip_prefix('X')).map(str::to_owned).collect();
@@ -101,14 +102,38 @@ fn begins_inner_part(item: &str) -> bool {
     reply::keyed(item).is_none_or(|(key, _)| key == "version-state")
 }
 
-/// Explains why the probe reported nothing from where kwbase runs: the prefix, such as `docker exec`, has
-/// failed, or else the reply was cut off.
-fn why_inner_part_is_missing(question: &Question, exit_code: &str, stderr: &str) -> String {
-    let Some(prefix) = question.prefix.first() else { return CUT_OFF.to_owned() };
+/// Builds the report if the probe has printed nothing from where kwbase runs. Only the prefix may have failed, as
+/// `docker exec` does for a stopped container. Otherwise the machine itself could not be inspected.
+fn read_without_inner_part(
+    question: &Question,
+    outer: &[&str],
+    exit_code: &str,
+    stderr: &str,
+    trip: Option<RoundTrip>,
+) -> Report {
+    // With `noexec` in sudoers, the shell runs, but can start no program, not even `id`.
+    let starts_programs = Facts::from_items(outer).one("user").is_none_or(|user| !user.trim().is_empty());
+    if starts_programs && let Some(prefix) = question.prefix.first() {
+        let ended = format!("'{prefix}' ended with exit code {}", text(exit_code));
+        return read_items(question, outer, &[], trip, &with_error(&ended, stderr));
+    }
 
-    let ended = format!("'{prefix}' ended with exit code {}", text(exit_code));
+    let why = with_error(CUT_OFF, stderr);
+    let mut report = read_items(question, outer, &[], trip, &why);
+    if !starts_programs {
+        // A search that could not run has found nothing, which proves nothing.
+        report.users = Fact::unknown(&why);
+        report.machine.user = Fact::unknown(&why);
+        report.machine.sudo = Fact::unknown(&why);
+        report.machine.deploy_scripts = Fact::unknown(&why);
+    }
+    report.setup.failure = Some(why);
+    report
+}
+
+fn with_error(what: &str, stderr: &str) -> String {
     let last_error = output::last_lines(stderr, 1);
-    if last_error.is_empty() { ended } else { format!("{ended}: {}", text(&last_error)) }
+    if last_error.is_empty() { what.to_owned() } else { format!("{what}: {}", text(&last_error)) }
 }
 
 /// Builds the report on a host from the items that its inspection has printed. A fact without an item is

@@ -20,6 +20,11 @@ fn seen(fleet: &Fleet<'_>, edit: &str) -> Vec<Value> {
 pub(crate) fn report_says_what_each_host_shows(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.await_members(&[1, 2, 3]);
+
+    fleet.root("db2", "echo 'Defaults noexec' >/etc/sudoers.d/noexec");
+    fleet.ops("kwscale hosts db2").exit(crate::support::REFUSED).says(&["Permission denied"]);
+    fleet.root("db2", "rm /etc/sudoers.d/noexec");
+
     fleet.root_on_members("systemctl kill -s KILL kaiwudb; systemctl stop kaiwudb");
 
     assert_eq!(seen(&fleet, "s|/var/lib/kaiwudb|/srv/wrong|"), ["stopped"; 3], "the unit's store counts");

@@ -247,6 +247,32 @@ fn a_truncated_reply_leaves_every_fact_unknown() {
     assert!(parse_reply(&question(), &whole).machine.user.known().is_some());
 }
 
+/// With `noexec` in sudoers, only the shell's own commands work.
+#[test]
+fn host_that_starts_no_program_fails_with_its_own_error() {
+    let stdout = "Kclock |Kos-ID debian|Kuser |Ksudo no|Kuse-looked yes|Z126|".replace('|', "\0");
+    let behind_prefix = Question { prefix: vec!["docker".to_owned()], ..question() };
+
+    for question in [question(), behind_prefix] {
+        let found = read(&question, &stdout, "sh: 9: id: Permission denied\n", NO_ROUND_TRIP);
+
+        for why in [found.setup.failure.as_deref(), found.build.why_unknown(), found.users.why_unknown()] {
+            assert!(why.unwrap().ends_with("id: Permission denied"), "{why:?}");
+        }
+    }
+}
+
+#[test]
+fn stopped_container_is_no_failure_of_its_host() {
+    let stdout = "Kuser root|Ksudo yes|Kuse-looked yes|Z1|".replace('|', "\0");
+    let question = Question { prefix: vec!["docker".to_owned()], ..question() };
+
+    let found = read(&question, &stdout, "container is not running", NO_ROUND_TRIP);
+
+    assert_eq!(found.setup.failure, None);
+    assert_eq!(found.machine.user, Fact::Known("root".to_owned()));
+}
+
 /// Draws replies that mix real items with random ones of a similar form.
 fn mangled() -> impl Strategy<Value = String> {
     let items: Vec<String> = SAMPLE_REPLY.split_terminator('|').map(str::to_owned).collect();
