@@ -146,6 +146,7 @@ pub enum Alert {
         token: String,
     },
     /// A node of a single-replica cluster stays down. No other node has its data, so it cannot be replaced.
+    /// [`Down`](Self::Down) is raised with it.
     #[non_exhaustive]
     Irreplaceable {
         /// The node.
@@ -392,7 +393,7 @@ impl fmt::Display for Alert {
                 let name = name_with_host(*node, host.as_ref());
                 write!(
                     f,
-                    "{}. Put it into maintenance while you work on it, because it may be fenced once it counts as lost",
+                    "{}. Put it into maintenance while you work on it, so that the controller leaves it alone",
                     diagnosis.advise(&[name])
                 )
             }
