@@ -115,6 +115,7 @@ const REAL_ONLY: &[Entry] = &[
         "grown_cluster_is_refused_and_cured",
         power_cut::grown::loss_in_the_newest_table_is_refused_and_cured,
     ),
+    real_only("short_replicas_only_damage_is_called_a_crash", rows::only_damage_is_called_a_crash),
     real_only("scale_in_keeps_time_series_rows", rows::scale_in_keeps_time_series_rows),
 ];
 

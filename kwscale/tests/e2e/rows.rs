@@ -1,7 +1,8 @@
 //! Changes of a cluster that has time-series rows. Their tables need only SQL that every accepted release
 //! has.
 
-use std::fs;
+use std::fs::{self, File};
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -190,4 +191,90 @@ fn read_numbers(case: &Case, lab: &TestLab<'_>, gateway: &str, query: &str) -> O
         return None;
     }
     out.stdout.lines().skip(1).map(|line| line.parse().ok()).collect()
+}
+
+/// A graceful restart ends a comparison without blame, and damaged files still get it.
+pub(crate) fn only_damage_is_called_a_crash(case: &Case) {
+    let speed = 1;
+    let lab = case.lab(4, speed, &["--ranges", "4"]);
+    lab.sql(&["SET CLUSTER SETTING ts.wal.checkpoint_interval = '2s'"]);
+    create_tables(&lab);
+    insert_rows(&lab);
+    for host in ["n2", "n3"] {
+        await_flush(case, &lab, host);
+    }
+
+    // The rounds that confirm a short replica take at least 12 s on any machine.
+    lab.lab_command("kill", &["n2"]);
+    empty_version_files(case, &lab, "n2");
+    lab.lab_command("restart", &["n2"]);
+
+    let pid = lab.inside("nodes/n3/pid").display().to_string();
+    let quit = format!("{} quit --insecure --host {}", lab.kwbase().display(), lab.listen_addr("n3"));
+    for stop in [format!("kill -TERM $(cat {pid})"), quit] {
+        case.until("n2 lacks rows", 300, || compare_replicas(&lab).exit == SHORT_REPLICA);
+        let mut comparing = lab.start(&["status", "--rows"]);
+        comparing.await_words(case, "counting rows");
+
+        // KWDB's drain can hang, so the node gets half a minute to end by itself.
+        let await_end = format!("while grep -qs kwbase /proc/$(cat {pid})/cmdline; do sleep 0.1; done");
+        case.paste(&format!("timeout 30 sh -c '{stop} && {await_end}' || kill -9 $(cat {pid})")).exit(0);
+        lab.lab_command("restart", &["n3"]);
+
+        let out = comparing.end(case).says(&["(node 3) began to shut down"]);
+        assert!(!out.to_string().contains("count-crashed"), "{out}");
+    }
+
+    damage_n3(case, &lab);
+    let mut crashed = None;
+    case.until("a count crashes a member", 120, || {
+        crashed = compare_replicas(&lab).rows.pointer("/crashes/0/node").cloned();
+        crashed.is_some()
+    });
+    assert_eq!(crashed, Some(3.into()));
+}
+
+/// A count crashes only if it reads a header of a block far beyond the end of its file.
+fn damage_n3(case: &Case, lab: &TestLab<'_>) {
+    const MANY_DEVICES: u64 = 2000;
+    let write_each_device = |round: u64| {
+        let reading = |device| format!("({}, 0, {device})", FIRST_READING + ROWS + round);
+        let readings = Vec::from_iter((0..MANY_DEVICES).map(reading)).join(",");
+        // n3 may have no replica of some tables.
+        let inserts =
+            Vec::from_iter((0..TABLES).map(|table| format!("INSERT INTO plant.t{table} VALUES {readings}")));
+        lab.sql(&Vec::from_iter(inserts.iter().map(String::as_str)));
+    };
+
+    // Each device gets a block of its own in the vacuum, if it has enough rows.
+    (0..12).for_each(write_each_device);
+    crate::power_cut::await_flush(case, &lab.inside("nodes/n3/store").display().to_string());
+    lab.sql(&["VACUUM TS DATABASES"]);
+
+    lab.lab_command("kill", &["n3"]);
+    tear_files(&lab.inside("nodes/n3/store/tsdb"));
+    lab.lab_command("restart", &["n3"]);
+    // After an overwrite, KWDB counts the blocks instead of trusting its summaries.
+    write_each_device(0);
+}
+
+/// Cuts the headers of blocks short, and zeroes the stored counts, as a power cut has done.
+fn tear_files(directory: &Path) {
+    const HEAD_OF_COUNTS: u64 = 128;
+
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        let length = entry.metadata().unwrap().len();
+        let resize =
+            |length| File::options().write(true).open(entry.path()).unwrap().set_len(length).unwrap();
+
+        if entry.path().is_dir() {
+            tear_files(&entry.path());
+        } else if name.starts_with("header.b.") {
+            resize(length / 2);
+        } else if name.starts_with("count.stat-") {
+            resize(HEAD_OF_COUNTS);
+            resize(length);
+        }
+    }
 }

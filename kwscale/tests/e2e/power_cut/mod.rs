@@ -153,7 +153,7 @@ fn follow_manual(case: &Case, lab: &TestLab<'_>, words: &str) -> Out {
     case.paste(&format!("{place}\n{sql}\n{block}"))
 }
 
-fn await_flush(case: &Case, store: &str) {
+pub(crate) fn await_flush(case: &Case, store: &str) {
     let count_checkpoints = || {
         let log = std::fs::read(format!("{store}/logs/TsEngine.log")).unwrap();
         String::from_utf8_lossy(&log).matches("Checkpoint Complete").count()
