@@ -147,6 +147,10 @@ pub(crate) enum Action {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
     Dies(NodeId),
+    /// Like `Dies`, but the node drains first.
+    IsShutDown(NodeId),
+    /// A job that hinders removals runs for this many seconds.
+    JobRuns(u64),
     /// The node dies, and never returns.
     IsLost(NodeId),
     /// Like `IsLost`, and all other nodes have been upgraded since.

@@ -1,5 +1,7 @@
 //! Performs what happens to the cluster without the library.
 
+use std::time::Duration;
+
 use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::Link;
@@ -17,9 +19,9 @@ impl Scene {
         let is_whole = dead.is_empty() && self.ids(|node| node.is_cut_off).is_empty();
 
         match fault {
-            Fault::HookFails(_) | Fault::HooksWork => true,
+            Fault::HookFails(_) | Fault::HooksWork | Fault::JobRuns(_) => true,
             _ if self.gateway().is_none() => false,
-            Fault::Dies(id) | Fault::IsLost(id) | Fault::IsLostOnOldRelease(id) => {
+            Fault::Dies(id) | Fault::IsShutDown(id) | Fault::IsLost(id) | Fault::IsLostOnOldRelease(id) => {
                 is_whole && self.ids(|node| node.is_up).contains(&id)
             }
             Fault::IsLostInUpgrade(id) => is_whole && members.contains(&id) && self.may_be_upgraded(),
@@ -45,6 +47,8 @@ impl Scene {
     pub(crate) fn inject(&mut self, fault: Fault) {
         match fault {
             Fault::Dies(id) => self.kill(id),
+            Fault::IsShutDown(id) => self.shut_down(id),
+            Fault::JobRuns(seconds) => self.run_job(Duration::from_secs(seconds)),
             Fault::IsLost(id) => self.lose(id),
             Fault::IsLostOnOldRelease(id) => {
                 self.world.cluster().set_build(id, "V3.0.0");
@@ -76,6 +80,19 @@ impl Scene {
 
     fn running_node(&self, host: Host) -> Option<NodeId> {
         self.ids(|node| node.is_up && node.machine() == host).pop()
+    }
+
+    fn shut_down(&self, id: NodeId) {
+        let address = self.node(id).host.address;
+        self.probe.disturb(id, || {
+            let mut model = self.world.cluster();
+            model.stop_node(&address) && model.kill_node(&address)
+        });
+    }
+
+    fn run_job(&self, length: Duration) {
+        let job = self.world.cluster().add_job("SCHEMA CHANGE", "running", "CREATE INDEX");
+        self.world.at(self.world.now() + length, move |model| model.set_job_status(job, "succeeded"));
     }
 
     fn lose(&mut self, id: NodeId) {

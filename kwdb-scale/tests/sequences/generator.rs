@@ -25,6 +25,8 @@ pub(crate) struct Generator {
     lost_rows: Random,
     /// Likewise chooses the calls that fail.
     calls: Random,
+    /// Likewise chooses what happens while rows are compared.
+    comparison: Random,
     turns_left: usize,
 }
 
@@ -39,6 +41,7 @@ impl Generator {
             fate: Random::new(seed.rotate_left(32) ^ 1),
             lost_rows: Random::new(seed.rotate_left(16) ^ 2),
             calls: Random::new(seed.rotate_left(48) ^ 3),
+            comparison: Random::new(seed.rotate_left(40) ^ 6),
             turns_left,
         }
     }
@@ -308,7 +311,24 @@ impl Generator {
         Some(after_any_step(&mut self.lost_rows, plan, fault))
     }
 
+    fn choose_fault_during_comparison(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
+        let seconds = plan.time_to_compare_rows()?.as_secs() as usize;
+        let moment = Moment::AfterSeconds(self.comparison.below(seconds.max(1)) as u64);
+
+        let fault = match self.comparison.below(4) {
+            0 => Fault::JobRuns(self.comparison.one_of([60, 200])),
+            1 => Fault::IsShutDown(
+                self.comparison.pick(&scene.ids(|node| scene.is_possible(Fault::IsShutDown(node.id))))?,
+            ),
+            _ => return None,
+        };
+        Some(Course::Interrupted(moment, Interruption::By(fault)))
+    }
+
     fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {
+        if let Some(course) = self.choose_fault_during_comparison(scene, plan) {
+            return course;
+        }
         if let Some(&gone) = plan.gone().first()
             && !plan.change.add.is_empty()
             && self.random.one_in(2)

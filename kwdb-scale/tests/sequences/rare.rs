@@ -25,6 +25,7 @@ pub(crate) fn all() -> Vec<Case> {
         new_nodes_crash_during_replacements,
         rows_are_lost_before_and_during_changes,
         rows_are_lost_between_two_joins,
+        job_and_reboot_fall_into_comparisons,
         recommission_fails_during_a_shutdown,
         member_returns_after_a_failed_recommission,
     ]
@@ -219,6 +220,19 @@ fn rows_are_lost_between_two_joins() -> Sequence {
             Wait(60),
             Turn(Alice),
             Tell(0, Resume, Undisturbed),
+        ],
+    }
+}
+
+fn job_and_reboot_fall_into_comparisons() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 3, features: vec![TimeSeries, SlowCounts(2)] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Replace(vec![NodeId(3)], vec![Host(4)]), vec![]),
+            Start(Interrupted(AfterSeconds(8), By(JobRuns(200)))),
+            Plan(Add(vec![Host(5)]), vec![]),
+            Start(Interrupted(AfterSeconds(8), By(IsShutDown(NodeId(2))))),
         ],
     }
 }
