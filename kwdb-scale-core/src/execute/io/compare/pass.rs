@@ -24,13 +24,13 @@ const TRIES: usize = 3;
 pub(super) struct Pass<'c, 'a> {
     counter: &'c mut Counter<'a>,
     limit: TimeLimit<'a>,
-    /// When a range last got its standing.
+    /// When the counts of a range were last compared.
     last_judged_at: Option<Timestamp>,
 }
 
 impl<'c, 'a> Pass<'c, 'a> {
     pub(super) fn new(counter: &'c mut Counter<'a>) -> Self {
-        let limit = TimeLimit::of(&counter.view, None);
+        let limit = counter.view.limit(None);
         Self { counter, limit, last_judged_at: None }
     }
 
@@ -57,9 +57,13 @@ impl<'c, 'a> Pass<'c, 'a> {
         let left = standings.count_uncounted();
         if left > 0 {
             let counted = ranges.len().saturating_sub(left);
-            // The count that was abandoned at the limit would make the finished ones seem up to twice as slow.
-            let ended = self.last_judged_at.filter(|at| *at > began).unwrap_or_else(|| view.now());
-            gaps.time_for_all = extrapolate(ended.duration_since(began), counted, standings.len());
+            let took = match self.last_judged_at.filter(|at| *at > began) {
+                // The count that was abandoned at the limit would make the finished ones seem up to twice as slow.
+                Some(ended) => ended.duration_since(began),
+                // Such a count usually exceeds its timeout too, and is then repeated replica by replica.
+                None => view.now().duration_since(began) * 2,
+            };
+            gaps.time_for_all = extrapolate(took, counted, standings.len());
         }
     }
 
@@ -120,8 +124,10 @@ impl<'c, 'a> Pass<'c, 'a> {
             if let Standing::Differs(suspicion) = &standing {
                 rounds_left += suspicion.rounds_left();
             }
+            if !matches!(standing, Standing::Skipped(_)) {
+                self.last_judged_at = Some(self.counter.view.now());
+            }
             self.counter.standings.set(*range, standing);
-            self.last_judged_at = Some(self.counter.view.now());
 
             let all = self.counter.standings.len();
             let left = ranges.len() - index - 1 + rounds_as_ranges(rounds_left);
