@@ -204,13 +204,18 @@ pub(crate) fn run_checks(
     let mismatches = Mismatch::find_all(obs, &request.inventory);
     let obs = &*obs.without_other_machines(&mismatches);
 
-    let (change, mut all) = match when {
+    let (mut change, mut all) = match when {
         // Skip resolving the request: the host may have the address of a dead node that the operation
         // replaces.
         When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
         When::Copy => (Change::as_named(&request.operation), Vec::new()),
         _ => resolve::resolve_with_remedies(obs, details, request),
     };
+    // A plan keeps its order, even if an earlier release has made it.
+    if when == When::Plan && request.operation.is_one_by_one() {
+        rounds::pair_by_locality(obs, request, &mut change);
+    }
+
     let due = catalogue().iter().filter(|check| check.runs(when));
     // Findings about the request itself, such as an unknown host, carry the name of a check too. Drop them if
     // that check is not due.

@@ -93,7 +93,10 @@ pub enum Goal {
         hosts: Vec<HostName>,
     },
     /// Replace nodes one by one: a host joins, a node leaves, and so on. The cluster never grows by more than
-    /// one node, so one spare machine is enough to replace all nodes.
+    /// one node. Each node needs a host of its own.
+    ///
+    /// The node with the lowest id leaves first. Each round takes a host with the locality of its node if there is
+    /// one, and otherwise the hosts keep their order.
     ///
     /// If a [batch](Options::batch) size is set, that many hosts join and that many nodes leave at a time.
     ReplaceOneByOne {
@@ -212,6 +215,15 @@ impl Goal {
             | Self::ReachOneByOne { .. } => &[],
             Self::WithOptions { goal, .. } => goal.joining(),
         }
+    }
+
+    /// Returns this goal with its hosts in the order of `joining`.
+    pub(crate) fn joining_in_order(&self, joining: &[HostName]) -> Self {
+        let mut goal = self.base().clone();
+        if let Self::ReplaceOneByOne { hosts, .. } | Self::ReachOneByOne { members: hosts } = &mut goal {
+            hosts.sort_by_key(|host| joining.iter().position(|other| other == host));
+        }
+        goal.with(self.extra_options())
     }
 
     /// Returns the hosts of the desired members, if the goal names them.

@@ -39,8 +39,8 @@ pub(crate) struct UpArgs {
     /// A directory that is absent or empty.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// The number of nodes.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=30))]
+    /// The number of nodes, at most 21.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=21))]
     pub(crate) nodes: u32,
     /// Create a secure cluster, with its certificates in the directory.
     #[arg(long)]

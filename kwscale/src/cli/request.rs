@@ -258,7 +258,7 @@ pub(crate) enum ChangeCommand {
         /// The nodes to remove are dead, and their machines will never return. Name all dead nodes at once.
         #[arg(long)]
         gone: bool,
-        /// Join one host, remove one node, and repeat: one spare machine is enough to replace all nodes.
+        /// Join one host, remove one node, and repeat. Each node is paired with a host of its locality.
         #[arg(long, conflicts_with = "gone")]
         one_by_one: bool,
     },
@@ -267,7 +267,7 @@ pub(crate) enum ChangeCommand {
         /// Names of all hosts that should have a node.
         #[arg(required = true, value_name = "HOST", value_delimiter = ',')]
         hosts: Vec<String>,
-        /// Join one host, remove one node, and repeat: one spare machine is enough to replace all nodes.
+        /// Join one host, remove one node, and repeat. Each node is paired with a host of its locality.
         #[arg(long)]
         one_by_one: bool,
     },

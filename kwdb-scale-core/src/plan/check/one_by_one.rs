@@ -8,8 +8,7 @@ use crate::request::Finish;
 use crate::topology::{Address, NodeId};
 
 /// Cited by the rules that keep the cluster from shrinking during the replacement.
-const SIZE: &str =
-    "design: one spare machine replaces all nodes, and the cluster never gets smaller on the way";
+const SIZE: &str = "design: the cluster grows by one batch at most, and never gets smaller on the way";
 
 pub(super) const RULES: &[Rule] = &[
     rule(

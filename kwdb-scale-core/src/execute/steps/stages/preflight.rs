@@ -44,7 +44,8 @@ pub(in crate::execute) fn hosts_to_inspect(plan: &Plan) -> Vec<HostName> {
 
 pub(in crate::execute) fn checks(state: &State) -> Checks {
     let ledger = &state.ledger;
-    let request = Request { operation: ledger.goal.clone(), ..ledger.plan.request.clone() };
+    let operation = ledger.goal.joining_in_order(&ledger.plan.change.add);
+    let request = Request { operation, ..ledger.plan.request.clone() };
     // The planner has already confirmed from the journals that these nodes were stopped gracefully.
     let cleared = ledger.plan.steps.iter().flat_map(|step| match step {
         Step::ClearData { nodes, .. } => nodes.as_slice(),

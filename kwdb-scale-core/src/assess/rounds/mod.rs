@@ -1,6 +1,10 @@
 //! The order in which nodes join and leave.
 
+mod pairs;
+
 use std::collections::BTreeSet;
+
+pub(super) use pairs::pair_by_locality;
 
 use super::Change;
 use crate::request::Request;
