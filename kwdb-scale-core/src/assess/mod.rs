@@ -4,6 +4,7 @@
 //! the [`catalogue`] on it. Both are pure: the same observation, request and policy give the same findings in
 //! the same order.
 
+mod candidate;
 mod checks;
 mod choice;
 mod context;
