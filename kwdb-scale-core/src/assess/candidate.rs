@@ -18,6 +18,10 @@ pub(super) struct Candidate<'a> {
 
 impl<'a> Candidate<'a> {
     pub(super) fn of_node(cx: &Context<'a>, node: &'a Node) -> Option<Self> {
+        if let Some(host) = cx.newcomers.get(&node.id) {
+            return Self::of_host(cx, host);
+        }
+
         let rows = cx.details.and_then(|details| details.start_flags.as_ref()?.known());
         let row = rows.into_iter().flatten().find(|row| row.node_id == node.id);
         let attributes = row.map_or(&[][..], |row| &row.attributes);

@@ -43,6 +43,9 @@ pub(crate) struct Context<'a> {
     /// Live members that can serve as gateways when the change begins. In a one-by-one replacement, this
     /// includes nodes that leave in later rounds.
     pub(crate) at_first: Vec<&'a Node>,
+    /// In a later round of a one-by-one replacement, the nodes that earlier rounds will have started. `obs` then
+    /// is a prediction, and their ids are made up.
+    pub(super) newcomers: BTreeMap<NodeId, HostName>,
     flow: OnceCell<Flow>,
     /// Expected number of table replicas on each member once the cluster is balanced, before and after the
     /// change.
@@ -78,6 +81,7 @@ impl<'a> Context<'a> {
                 .of_class(NodeClass::Member)
                 .filter(|n| !leaving_in_first_round.contains(&n.id))
                 .collect(),
+            newcomers: BTreeMap::new(),
             flow: OnceCell::new(),
             settled: OnceCell::new(),
         }
@@ -96,6 +100,11 @@ impl<'a> Context<'a> {
 
     pub(super) fn host_facts(&self, host: &HostName) -> Option<&'a HostFacts> {
         self.obs.hosts.get(host)?.known()
+    }
+
+    /// Names a member in a message.
+    pub(super) fn name_of(&self, node: &Node) -> String {
+        self.newcomers.get(&node.id).map_or_else(|| node.id.to_string(), |host| format!("host {host}"))
     }
 
     pub(super) fn present_nodes(&self) -> impl Iterator<Item = &'a Node> {

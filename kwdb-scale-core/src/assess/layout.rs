@@ -239,6 +239,11 @@ impl Layout {
         holders.iter().filter_map(|holder| self.diversity.get(group)?.get(*holder)).sum()
     }
 
+    /// Scores how much a replica on a member of `class` differs from those on the `holders`.
+    pub(super) fn diversity_with(&self, class: Class, holders: &[Class]) -> u64 {
+        holders.iter().filter_map(|holder| self.diversity.get(class.group)?.get(holder.group)).sum()
+    }
+
     /// Returns the groups in which another replica would give a range the best diversity.
     fn most_diverse_groups(&self, holders: &[usize]) -> Vec<usize> {
         let open = (0..self.groups.len()).filter(|group| self.count_free_members(*group, holders) > 0);

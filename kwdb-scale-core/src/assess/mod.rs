@@ -41,6 +41,7 @@ pub(crate) use flow::{Data, Flow, Load, Members, count_factors, table_factors};
 pub(crate) use layout::{Factors, Layout, Member};
 pub use remedy::Remedy;
 pub use resolve::{for_observation, resolve};
+use rounds::RoundFindings;
 pub(crate) use rounds::{Round, leaving_first, rounds};
 pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_node};
 
@@ -225,7 +226,8 @@ pub(crate) fn run_checks(
     let mut context = Context::new(obs, details, request, policy, &change);
     context.mismatches = mismatches;
     let is_resolved = all.iter().all(|(finding, _)| finding.severity != Severity::Refuse);
-    for (finding, mut remedies) in due.flat_map(|check| run_check(check, &context)) {
+    let mut of_rounds = RoundFindings::of(when, &context);
+    for (finding, mut remedies) in due.flat_map(|check| of_rounds.add_to(check, run_check(check, &context))) {
         // Without a mistyped host, the checks see another change than the caller wants. And a single-replica
         // cluster refuses every replacement.
         if !is_resolved || context.single_replica() {

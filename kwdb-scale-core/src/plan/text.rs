@@ -9,6 +9,7 @@ use crate::certificate::brief;
 use crate::observation::Mismatch;
 use crate::request::{Certificates, Finish, NodeRef, Pace};
 use crate::topology::{Address, HostName, NodeClass, NodeId, format_node_ids};
+use crate::words::join_with_and;
 
 /// Prints the plan's purpose, steps and findings. Notes that apply to every change of its kind are only
 /// counted, unless the format is `{:#}`.
@@ -170,13 +171,6 @@ fn describe_clearing(step: &Step) -> Option<String> {
         None => format!("everything in {} is DELETED", directory.path),
     });
     Some(format!("{} on {host}", join_with_and(each)))
-}
-
-/// Joins items as in `a`, `a and b` or `a, b and c`.
-fn join_with_and(items: impl IntoIterator<Item = String>) -> String {
-    let mut items: Vec<String> = items.into_iter().collect();
-    let Some(last) = items.pop() else { return String::new() };
-    if items.is_empty() { last } else { format!("{} and {last}", items.join(", ")) }
 }
 
 /// Displays a step in one line.

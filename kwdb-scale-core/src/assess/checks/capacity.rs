@@ -12,12 +12,11 @@ use crate::assess::{Context, Member, Retry};
 use crate::fact::Fact;
 use crate::host_facts::DirectoryUse;
 use crate::observation::Node;
-use crate::request::OldData;
 use crate::rows::StoreRow;
 use crate::topology::{HostName, StoreId};
 
 /// Disk usage from which a store receives no replicas at all (`maxFractionUsedThreshold`).
-pub(super) const FULL: f64 = 0.95;
+pub(in crate::assess) const FULL: f64 = 0.95;
 /// Disk usage from which a store receives no replicas by rebalancing (`rebalanceToMaxFractionUsedThreshold`).
 pub(crate) const REBALANCE_LIMIT: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 /// [`REBALANCE_LIMIT`] in thousandths.
@@ -43,14 +42,16 @@ pub(super) fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
         let Some(disk) = disk else { continue };
         let fraction = disk.fraction();
         if fraction >= FULL {
+            let name = cx.name_of(node);
+            let store =
+                if cx.newcomers.contains_key(&node.id) { "a store".to_owned() } else { format!("{store:#}") };
             let message = format!(
-                "{store:#} of {} is {} full, and a store that is {} full takes no replica",
-                node.id,
+                "{store} of {name} is {} full, and a store that is {} full takes no replica",
                 percent(fraction),
                 percent(FULL)
             );
             let cure = format!("free or add disk space, or {}", recommission_first(cx, "scale out first"));
-            let retry = Retry::WhenFactChanges(format!("disk of {}", node.id));
+            let retry = Retry::WhenFactChanges(format!("disk of {name}"));
             found.push(Problem::new(message).cure(cure).retry(retry));
         }
     }
@@ -92,7 +93,7 @@ pub(super) fn unreplaced_bytes(node: &Node, bytes: u64) -> u64 {
 
 /// Returns the data that has to leave a node's stores. It includes time-series data, unless that is known to
 /// be outside the stores.
-pub(super) fn store_load(cx: &Context<'_>, node: &Node) -> Load {
+pub(in crate::assess) fn store_load(cx: &Context<'_>, node: &Node) -> Load {
     let data: &[Data] = match cx.disks().of_series(node) {
         Ok(Some(_)) => &[Data::Relational],
         Ok(None) | Err(_) => &[Data::Relational, Data::Series],
@@ -111,8 +112,7 @@ struct Receiver {
 /// Returns the sum of the file systems on which a new node has its stores.
 fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
     let machine = cx.host_facts(host)?.machine.as_deref()?;
-    let is_old_data_deleted = cx.request.options.old_data == OldData::Delete
-        && OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some();
+    let is_old_data_deleted = OldDataOf::is_deleted(&cx.hosts, cx.request, host);
 
     // Stores on the same file system count once.
     let mut mounts = BTreeMap::new();
@@ -156,7 +156,7 @@ fn receivers(cx: &Context<'_>, inflow: &Inflow<'_>) -> Vec<Receiver> {
         let Some(share) = inflow.onto(&Member::Node(node.id)) else { continue };
         let disks: Option<Vec<Disk>> = cx.disks().of_stores(node).into_iter().map(|(_, disk)| disk).collect();
         let disk = disks.and_then(|disks| disks.into_iter().reduce(Disk::plus));
-        receivers.push(Receiver { name: node.id.to_string(), disk, share });
+        receivers.push(Receiver { name: cx.name_of(node), disk, share });
     }
 
     for host in &cx.change.add {

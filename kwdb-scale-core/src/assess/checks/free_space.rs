@@ -28,7 +28,7 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         }
         let disks = cx.disks().as_host_sees(node);
-        found.extend(check_node(&node.id.to_string(), &disks, bytes_arriving_on(Member::Node(node.id))));
+        found.extend(check_node(&cx.name_of(node), &disks, bytes_arriving_on(Member::Node(node.id))));
     }
 
     // Other checks refuse a new host without room, and know if its old data is deleted first.

@@ -30,6 +30,7 @@ mod processes;
 mod ranges;
 mod rate;
 mod replica_rows;
+mod rounds;
 mod script;
 mod series;
 mod series_disks;
@@ -45,6 +46,7 @@ mod upgrades;
 mod zones;
 
 pub(crate) use capacity::REBALANCE_LIMIT;
+pub(super) use capacity::{FULL, store_load};
 pub(crate) use catalogue::SERIES_DISK_CHECKS;
 pub use catalogue::catalogue;
 pub(super) use catalogue::is_health;
@@ -53,6 +55,7 @@ pub(crate) use install::models;
 pub use localities::survives_loss_of_a_zone;
 pub(crate) use rate::time_budget;
 pub(crate) use replica_rows::{advise_rewrite, copies_series};
+pub(super) use series_disks::separate_disk_bytes;
 pub(crate) use service::enables_unit;
 pub(crate) use settings::{balances_series, switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
@@ -139,6 +142,8 @@ pub(crate) enum When {
     Plan,
     /// An operation starts, or ends a pause before it marks nodes.
     Start,
+    /// At `Plan` and `Start`, for each round of a one-by-one replacement as well as for the whole change.
+    Round,
     /// KWDB was installed on a host, and its node has not been started yet.
     Installed,
     /// An operation is about to mark nodes, after a resume or a change of the members.

@@ -12,10 +12,10 @@ use crate::assess::flow::{Data, Inflow, Load, series_replicas};
 use crate::assess::{Context, Member, Retry, SeriesDisk};
 use crate::observation::Node;
 use crate::policy::{MIN_MEMBERS, TS_DEAD_REBALANCE, TS_REBALANCE};
-use crate::request::{OldData, Redistribution};
+use crate::request::Redistribution;
 use crate::topology::HostName;
 
-fn separate_disk_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
+pub(in crate::assess) fn separate_disk_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
     let own = cx.disks().of_series(node).ok()?.filter(|disk| disk.is_own)?;
     Some(cx.disks().series_bytes(node, &own))
 }
@@ -174,7 +174,8 @@ fn check_member_room(
     };
     // A disk that several nodes use receives the share of each.
     let share = per_node.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
-    let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
+    let store = node.stores.keys().next().filter(|_| !cx.newcomers.contains_key(&node.id));
+    let store = store.map_or_else(|| cx.name_of(node), ToString::to_string);
     let problem = target.check_room(&store, share, "the moved data")?;
 
     // If the disk is already over the limit, adding nodes to reduce its share does not help.
@@ -233,10 +234,7 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let share = per_node.saturating_mul(disks.count_same(&series, new_disks));
 
     let mut target = ReceivingDisk::new(&series);
-    let is_emptied = series.is_own
-        && cx.request.options.old_data == OldData::Delete
-        && OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some();
-    if is_emptied {
+    if series.is_own && OldDataOf::is_deleted(&cx.hosts, cx.request, host) {
         target.disk.used = 0;
     }
 

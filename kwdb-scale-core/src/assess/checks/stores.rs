@@ -225,6 +225,10 @@ impl<'a> OldDataOf<'a> {
         if request.options.old_data == OldData::Refuse { None } else { Self::find(hosts, host) }
     }
 
+    pub(crate) fn is_deleted(hosts: &HostMap<'a>, request: &Request, host: &HostName) -> bool {
+        request.options.old_data == OldData::Delete && Self::find(hosts, host).is_some()
+    }
+
     /// Returns the stores of a host that are not empty, with the removed nodes that had its address. Returns
     /// `None` if no such store is known.
     fn find(hosts: &HostMap<'a>, host: &HostName) -> Option<Self> {

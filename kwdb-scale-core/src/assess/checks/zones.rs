@@ -145,9 +145,6 @@ pub(super) fn report_more_replicas(cx: &Context<'_>) -> Vec<Problem> {
 /// Such a range drops replicas before it gets any new one. When only the leaseholder's replica is left to
 /// drop, no store may take the lease, and the range is stuck (`removeDecommissioning`, replicate_queue.go).
 pub(super) fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.request.operation.is_one_by_one() {
-        return Vec::new();
-    }
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
 
     let factors: BTreeSet<u32> = zones.iter().filter_map(|zone| zone.num_replicas.known().copied()).collect();

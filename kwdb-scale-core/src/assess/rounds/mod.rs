@@ -1,9 +1,13 @@
 //! The order in which nodes join and leave.
 
+mod findings;
 mod pairs;
+mod placement;
+mod projection;
 
 use std::collections::BTreeSet;
 
+pub(super) use findings::RoundFindings;
 pub(super) use pairs::pair_by_locality;
 
 use super::Change;
