@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Problem, truncated_list};
+use crate::assess::candidate::Candidate;
 use crate::assess::layout::{Tier, common_tiers, majority_tiers};
 use crate::assess::{Context, Layout, Member};
 use crate::fact::Fact;
 use crate::health::needed;
-use crate::observation::Observation;
 use crate::observation::zone::ZoneSet;
+use crate::observation::{Node, Observation};
 use crate::topology::{Locality, NodeClass, StoreId};
 
 /// Names the zone of a locality by its first `tiers` tiers.
@@ -129,7 +130,8 @@ pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     // For each replication factor: how many leading locality tiers most replicas of a range will share. With
     // the tiers region and zone, 1 means the same region, and 2 the same zone.
     let shared_tiers_by_factor = majority_tiers_after(cx);
-    if shared_tiers_by_factor.is_empty() {
+    let shared_tiers_by_target = majority_tiers_under_constraints(cx, zone_configs);
+    if shared_tiers_by_factor.is_empty() && shared_tiers_by_target.is_empty() {
         return Vec::new();
     }
 
@@ -138,7 +140,11 @@ pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     let mut count = 0_usize;
     for range in ranges {
         let Fact::Known(factors) = zone_configs.candidates(range) else { continue };
-        let Some(shared_after) = shared_tiers_by_factor.get(&factors.max) else { continue };
+        let constrained =
+            factors.zones.iter().filter_map(|zone| shared_tiers_by_target.get(zone.target.as_str()));
+        let Some(shared_after) = constrained.chain(shared_tiers_by_factor.get(&factors.max)).max() else {
+            continue;
+        };
         let shared_now = majority_tiers(&range.replicas.iter().map(tiers_of).collect::<Vec<_>>());
         // The more tiers a majority of the replicas share, the smaller is the zone whose failure ends the
         // quorum.
@@ -177,6 +183,38 @@ fn majority_tiers_after(cx: &Context<'_>) -> BTreeMap<u32, usize> {
         .map(|factor| (factor, layout.majority_tiers(needed(factor, counted))))
         .filter(|(_, tiers)| *tiers > shared_by_all)
         .collect()
+}
+
+/// Returns the zone configurations whose constraints leave their ranges fewer zones after the change than before, each
+/// with the number of leading tiers that most replicas will share. For example, `-zone=d` leaves two zones if a host in
+/// zone d replaces the only node of zone c.
+fn majority_tiers_under_constraints<'a>(
+    cx: &Context<'_>,
+    zone_configs: &'a ZoneSet,
+) -> BTreeMap<&'a str, usize> {
+    let mut found = BTreeMap::new();
+    for zone in zone_configs.iter() {
+        let (Fact::Known(groups), &Fact::Known(factor)) = (&zone.constraints, &zone.num_replicas) else {
+            continue;
+        };
+        if groups.is_empty() {
+            continue;
+        }
+
+        let may_hold =
+            |candidate: Option<Candidate<'_>>| candidate.is_none_or(|it| it.is_eligible(groups, factor));
+        let node_may_hold = |node: &&Node| may_hold(Candidate::of_node(cx, node));
+        let hosts = cx.change.add.iter().filter(|host| may_hold(Candidate::of_host(cx, host))).cloned();
+
+        let before = Layout::new(cx.obs, cx.members_before().filter(node_may_hold), &[]);
+        let after =
+            Layout::new(cx.obs, cx.staying.iter().copied().filter(node_may_hold), &Vec::from_iter(hosts));
+        let shared_after = after.majority_tiers(needed(factor, cx.counted_after()));
+        if shared_after > before.majority_tiers(needed(factor, cx.counted_before())) {
+            found.insert(zone.target.as_str(), shared_after);
+        }
+    }
+    found
 }
 
 /// Finds a repair after which the cluster no longer survives the loss of a zone, as it did before the node
