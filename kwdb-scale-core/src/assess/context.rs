@@ -46,6 +46,8 @@ pub(crate) struct Context<'a> {
     /// In a later round of a one-by-one replacement, the nodes that earlier rounds will have started. `obs` then
     /// is a prediction, and their ids are made up.
     pub(super) newcomers: BTreeMap<NodeId, HostName>,
+    /// In a round of a one-by-one replacement, the `staying` nodes that a later round removes.
+    pub(super) leaving_later: BTreeSet<NodeId>,
     flow: OnceCell<Flow>,
     /// Expected number of table replicas on each member once the cluster is balanced, before and after the
     /// change.
@@ -82,6 +84,7 @@ impl<'a> Context<'a> {
                 .filter(|n| !leaving_in_first_round.contains(&n.id))
                 .collect(),
             newcomers: BTreeMap::new(),
+            leaving_later: BTreeSet::new(),
             flow: OnceCell::new(),
             settled: OnceCell::new(),
         }

@@ -1389,7 +1389,7 @@ static CATALOGUE: &[Check] = &[
         inputs: &[Cluster, Hosts],
         when: &[Plan, Start],
         subject: None,
-        run: service::check_join_lists,
+        run: start_line::check_join_lists,
     },
     Check {
         name: "exports",
@@ -1553,7 +1553,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "host-join",
-        what: "the `--join` of a new node's unit or container names a member",
+        what: "the `--join` of a new node's unit or container names a member, and no removed node before it",
         source: "a node joins whichever cluster answers there (observed)",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
         repair: Same,

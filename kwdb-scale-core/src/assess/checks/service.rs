@@ -8,7 +8,7 @@ use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit, same_path};
 use crate::logout::Logout;
-use crate::observation::{HostMap, Node, Observation};
+use crate::observation::{HostMap, Observation};
 use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Version;
 
@@ -237,24 +237,7 @@ pub(super) fn find_broken_units(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Describes where a member's `--join` is set, if it names only nodes that are not among the members `after`
-/// the change.
-fn locate_stale_join_list(cx: &Context<'_>, member: &Node, after: &[&Address]) -> Option<String> {
-    let host = cx.hosts.host_of(member)?;
-    let facts = cx.host_facts(host)?;
-    let join = &running_unit(facts)?.starts.as_ref()?.join;
-
-    let has_left = |address: &Address| {
-        !after.contains(&address) && cx.obs.nodes.values().any(|node| node.address.known() == Some(address))
-    };
-    if join.is_empty() || !join.iter().all(has_left) {
-        return None;
-    }
-
-    Some(locate_join_list(facts))
-}
-
-fn locate_join_list(facts: &HostFacts) -> String {
+pub(super) fn locate_join_list(facts: &HostFacts) -> String {
     let files = match facts.setup.join_files.as_slice() {
         [] => facts.machine.as_deref().map_or(UNIT, |machine| machine.unit_name()).to_owned(),
         files => files.join(" and "),
@@ -262,14 +245,21 @@ fn locate_join_list(facts: &HostFacts) -> String {
     format!("{files} on host {}", facts.host)
 }
 
-fn join_flag<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
+pub(super) fn join_flag<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
     let list = Vec::from_iter(addresses.into_iter().take(MAX_JOIN_ADDRESSES).map(Address::as_str));
     format!("--join={}", list.join(","))
 }
 
+/// Returns a flag with members that a new node can reach when it starts. Those that stay longest come first.
+pub(super) fn advised_join_flag(cx: &Context<'_>) -> String {
+    let mut members = if cx.staying.is_empty() { cx.leaving.clone() } else { cx.staying.clone() };
+    members.sort_by_key(|node| cx.leaving_later.contains(&node.id));
+    join_flag(members.into_iter().filter_map(|node| node.address.known()))
+}
+
 /// Returns the cure for a new node whose unit or container would not reach a member.
 pub(super) fn join_cure(cx: &Context<'_>, facts: &HostFacts) -> String {
-    let flag = join_flag(cx.staying.iter().filter_map(|node| node.address.known()));
+    let flag = advised_join_flag(cx);
     let Some(machine) =
         facts.machine.as_deref().filter(|machine| matches!(machine.owner, Owner::Systemd { .. }))
     else {
@@ -285,22 +275,4 @@ pub(super) fn join_cure(cx: &Context<'_>, facts: &HostFacts) -> String {
         );
     }
     cure
-}
-
-/// Finds members whose `--join` names only nodes that leave or have left.
-pub(super) fn check_join_lists(cx: &Context<'_>) -> Vec<Problem> {
-    let new = cx.change.add.iter().filter_map(|host| Some(&cx.request.inventory.hosts.get(host)?.address));
-    let addresses_after: Vec<&Address> =
-        cx.staying.iter().filter_map(|node| node.address.known()).chain(new).collect();
-    let places: Vec<String> =
-        cx.staying.iter().filter_map(|node| locate_stale_join_list(cx, node, &addresses_after)).collect();
-    if places.is_empty() {
-        return Vec::new();
-    }
-
-    vec![Problem::new("after the change, the --join of some members names no member").cure(format!(
-        "write {} in {}, and run systemctl daemon-reload there; no restart is needed",
-        join_flag(addresses_after),
-        places.join(", ")
-    ))]
 }

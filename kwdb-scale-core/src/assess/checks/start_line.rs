@@ -1,12 +1,14 @@
-//! Warns of what the unit or container of a new node may do. The check `process-owner` refuses what is
+//! Warns of what the start command in a unit or container may do. The check `process-owner` refuses what is
 //! certain.
 
 use super::Problem;
 use super::owner::accepted_start_line;
-use super::subjects::{comma_separated, joining_machines};
+use super::service::{advised_join_flag, join_cure, join_flag, locate_join_list, running_unit};
+use super::subjects::{Joining, comma_separated, joining_machines};
 use crate::assess::Context;
+use crate::host_facts::Owner;
 use crate::observation::Node;
-use crate::topology::{Address, NodeClass, with_port};
+use crate::topology::{Address, HostName, NodeClass, with_port};
 
 /// Finds new nodes whose unit or container names no member in its `--join`. The check does not connect to
 /// those addresses to identify them, because that could send credentials to another cluster.
@@ -16,7 +18,14 @@ pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
         let Some(line) = accepted_start_line(cx, new.facts) else { continue };
-        if line.join.iter().any(|address| members.iter().any(|member| leads_to(cx, address, member))) {
+        let earlier_hosts = cx.change.add.iter().take_while(|host| *host != new.host);
+        let earlier = Vec::from_iter(earlier_hosts.filter_map(|host| cx.request.inventory.hosts.get(host)));
+        let is_member = |address: &Address| {
+            earlier.iter().any(|host| host.address == *address)
+                || members.iter().any(|member| leads_to(cx, address, member))
+        };
+        if let Some(first_member) = line.join.iter().position(is_member) {
+            found.extend(removed_address_problem(cx, &new, line.join.split_at(first_member).0));
             continue;
         }
 
@@ -26,13 +35,30 @@ pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
             new.host,
             comma_separated(&line.join)
         );
-        let staying = cx.staying.iter().filter_map(|node| node.address.known());
-        let examples = Vec::from_iter(staying.take(3).map(ToString::to_string)).join(",");
-        let cure =
-            format!("unless that leads to this cluster, as a load balancer may, write --join={examples}");
+        let cure = format!(
+            "unless that leads to this cluster, as a load balancer may, write {}",
+            advised_join_flag(cx)
+        );
         found.push(Problem::new(message).cure(cure));
     }
     found
+}
+
+/// A node joins the cluster that answers at the first address, and asks no other. `asked_first` are the addresses
+/// before that of the first member.
+fn removed_address_problem(cx: &Context<'_>, new: &Joining<'_>, asked_first: &[Address]) -> Option<Problem> {
+    let own = cx.request.inventory.hosts.get(new.host).map(|host| &host.address);
+    let is_removed = |address: &&Address| {
+        Some(*address) != own && cx.obs.of_class(NodeClass::Removed).any(|node| leads_to(cx, address, node))
+    };
+    let address = asked_first.iter().find(is_removed)?;
+
+    let message = format!(
+        "the --join in {} of host {} names {address} before any member; that node is removed, and the new one \
+         would join any other cluster that answers there",
+        new.machine.owner, new.host
+    );
+    Some(Problem::new(message).cure(join_cure(cx, new.facts)))
 }
 
 /// Returns `true` if `address` has the node's port, and is its advertised address, an IP address of its
@@ -75,4 +101,39 @@ pub(super) fn find_unknown_starts(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     found
+}
+
+/// Describes where the `--join` of a host's unit is set, if it names nodes that have left, and no other member `after`
+/// the change.
+fn locate_stale_join_list(cx: &Context<'_>, host: &HostName, after: &[&Address]) -> Option<String> {
+    let facts = cx.host_facts(host)?;
+    let is_new_unit =
+        cx.change.add.contains(host) && matches!(facts.machine.as_deref()?.owner, Owner::Systemd { .. });
+    let line =
+        if is_new_unit { accepted_start_line(cx, facts)? } else { running_unit(facts)?.starts.as_ref()? };
+
+    let own = &cx.request.inventory.hosts.get(host)?.address;
+    let others = Vec::from_iter(line.join.iter().filter(|address| *address != own));
+    let has_left = |address: &&Address| {
+        !after.contains(address) && cx.obs.nodes.values().any(|node| node.address.known() == Some(address))
+    };
+    (!others.is_empty() && others.iter().all(has_left)).then(|| locate_join_list(facts))
+}
+
+/// Finds members and new hosts whose `--join` names only nodes that leave or have left.
+pub(super) fn check_join_lists(cx: &Context<'_>) -> Vec<Problem> {
+    let new = cx.change.add.iter().filter_map(|host| Some(&cx.request.inventory.hosts.get(host)?.address));
+    let addresses_after: Vec<&Address> =
+        cx.staying.iter().filter_map(|node| node.address.known()).chain(new).collect();
+    let hosts = cx.staying.iter().filter_map(|node| cx.hosts.host_of(node)).chain(&cx.change.add);
+    let places = Vec::from_iter(hosts.filter_map(|host| locate_stale_join_list(cx, host, &addresses_after)));
+    if places.is_empty() {
+        return Vec::new();
+    }
+
+    vec![Problem::new("after the change, the --join of some members names no member").cure(format!(
+        "write {} in {}, and run systemctl daemon-reload there; no restart is needed",
+        join_flag(addresses_after),
+        places.join(", ")
+    ))]
 }

@@ -31,6 +31,8 @@ impl Projection {
     ) -> Context<'a> {
         let mut cx = Context::new(&self.obs, whole.details, request, whole.policy, change);
         cx.newcomers.clone_from(&self.newcomers);
+        cx.leaving_later =
+            cx.staying.iter().map(|node| node.id).filter(|id| whole.change.remove.contains(id)).collect();
         cx
     }
 

@@ -5,6 +5,7 @@ mod clocks;
 mod disks;
 mod identity;
 mod installation;
+mod join_lists;
 mod limits;
 mod network;
 mod old_data;
