@@ -52,7 +52,10 @@ pub struct Details {
     /// The nodes that were removed after their death, without a comparison of all ranges.
     #[doc(hidden)]
     pub uncompared: BTreeSet<NodeId>,
-    /// The error that has kept the caller from reading the journals for the three fields above.
+    /// The addresses of the hosts that an unfinished operation still needs, each with a sentence that says so.
+    #[doc(hidden)]
+    pub needed: BTreeMap<Address, String>,
+    /// The error that has kept the caller from reading the journals for the four fields above.
     #[doc(hidden)]
     pub journals_error: Option<String>,
     /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.

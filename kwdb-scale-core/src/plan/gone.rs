@@ -44,25 +44,16 @@ impl Plan {
     /// Returns the manual tasks that remain after this plan, one a line: preventing [`gone`](Self::gone)
     /// nodes from starting, and correcting `--join` lists.
     pub fn never_again(&self) -> Vec<String> {
-        let gone = self.gone();
-        let leaving: Vec<&Leaving> = gone.iter().filter_map(|id| self.leaving(*id)).collect();
-        let mut lines: Vec<String> = leaving.iter().map(|node| self.warning_against_restart(node)).collect();
+        [self.warnings_against_restarts(), self.edits_of_join_lists()].concat()
+    }
 
-        let unused =
-            leaving.iter().map(|node| &node.address).filter(|address| !self.keeps_address_in_use(address));
-        let addresses: Vec<String> = unused.map(ToString::to_string).collect();
-        // If the check of the `--join` lists has a finding, its cure replaces the general advice.
-        if let Some(stale) = self.findings.iter().find(|finding| finding.check == "join-lists") {
-            lines.extend(stale.cure.clone());
-        } else if !addresses.is_empty() {
-            lines.push(format!("take {} out of those --join lists that have it", addresses.join(" and ")));
-        }
-        lines.extend(self.advice_for_installed_join_lists());
-        lines
+    pub(crate) fn warnings_against_restarts(&self) -> Vec<String> {
+        let gone = self.gone().into_iter().filter_map(|node| self.leaving(node));
+        gone.map(|node| self.warning_against_restart(node)).collect()
     }
 
     /// Returns `true` if a member has this address, or a new node joins at it.
-    fn keeps_address_in_use(&self, address: &Address) -> bool {
+    pub(super) fn keeps_address_in_use(&self, address: &Address) -> bool {
         let joins_there = |step: &Step| matches!(step, Step::Join { address: new, .. } if new == address);
         self.member_at(address).is_some() || self.steps.iter().any(joins_there)
     }

@@ -6,10 +6,11 @@
 
 mod check;
 mod diff;
+mod edits;
 mod fingerprint;
 mod gateways;
 mod gone;
-mod join_lists;
+mod needed_hosts;
 mod planner;
 mod rows;
 mod series;

@@ -1,5 +1,7 @@
 //! The inputs of checks that come from the configuration, the journals and the caller.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use kwdb_scale_core::assess::resolve;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
@@ -13,13 +15,12 @@ use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, is_default};
 use kwdb_scale_core::ports::StoreContent;
 use kwdb_scale_core::request::Request;
-use kwdb_scale_core::topology::{HostName, NodeClass};
+use kwdb_scale_core::topology::{Address, HostName, NodeClass};
 
 use super::SharedRows;
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
-use crate::history::FinishedOperations;
-use crate::history::Past;
+use crate::history::{FinishedOperations, History, Past};
 use crate::safety::add_fuller_copies;
 
 /// Supplies these inputs to core.
@@ -140,9 +141,25 @@ impl Cluster {
                 let history = history.only(cluster);
                 details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
                 add_fuller_copies(details, observation, &history);
+                details.needed = self.addresses_still_needed(&history);
             }
             Err(error) => details.journals_error = Some(error.to_string()),
         }
+    }
+
+    fn addresses_still_needed(&self, history: &History) -> BTreeMap<Address, String> {
+        let inventory = self.inventory();
+
+        let mut needed = BTreeMap::new();
+        for past in history.not_ended() {
+            let ledger = past.ledger();
+            for (host, purpose) in ledger.plan.hosts_needed_from(ledger.cursor, &inventory) {
+                let Some(entry) = inventory.hosts.get(host) else { continue };
+                let sentence = format!("operation {} still needs host {host} for {purpose}", past.id());
+                needed.entry(entry.address.clone()).or_insert(sentence);
+            }
+        }
+        needed
     }
 
     /// Returns the id of the operation whose pause has switched balancing off.

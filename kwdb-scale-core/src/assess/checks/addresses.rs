@@ -179,6 +179,22 @@ pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) fn find_leaving_seeds(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(config) = cx.configuration() else { return Vec::new() };
+    // A new machine may take the address of a lost one.
+    let is_taken_over = |node: &Node| cx.hosts.host_of(node).is_some_and(|host| cx.change.add.contains(host));
+    let leaving =
+        cx.leaving.iter().filter(|node| !is_taken_over(node)).filter_map(|node| node.sql_address.known());
+
+    let seeds = config.seeds.iter().filter(|seed| leaving.clone().any(|at| leads_to(config, seed, at)));
+    let seeds = crate::words::join_with_and(seeds.map(ToString::to_string));
+    if seeds.is_empty() {
+        return Vec::new();
+    }
+    let cure = format!("replace {seeds} in the seeds of [cluster] with the SQL addresses of members");
+    vec![Problem::new(format!("once this change is complete, no member answers at seed {seeds}")).cure(cure)]
+}
+
 pub(super) fn check_seeds_remain(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     let keeps_a_host =

@@ -268,7 +268,7 @@ fn will_have_node_file(cx: &Context<'_>, facts: &HostFacts) -> bool {
     model_of(facts).and_then(|model| cx.host_facts(model)).is_none_or(has_node_file)
 }
 
-fn model_of(facts: &HostFacts) -> Option<&HostName> {
+pub(super) fn model_of(facts: &HostFacts) -> Option<&HostName> {
     let installation = facts.setup.installation.as_ref()?.as_ref().ok()?;
     Some(&installation.model)
 }
@@ -349,8 +349,11 @@ pub(super) fn warn_issuer_leaves(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    let message = format!("host {host} leaves, and is the ca_host that issues certificates");
-    vec![Problem::new(message).cure(format!("afterwards, {}", advise_next_issuer(cx)))]
+    let message = format!(
+        "host {host} leaves, and is the ca_host that issues certificates; another host must take that over once \
+         this change is complete"
+    );
+    vec![Problem::new(message).cure(advise_next_issuer(cx))]
 }
 
 /// Issuing needs kwbase as well as the key, and a control host may have only the key.

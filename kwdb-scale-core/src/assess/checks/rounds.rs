@@ -1,7 +1,10 @@
 //! Reports on the rounds of a one-by-one replacement as a whole.
 
 use super::Problem;
+use super::authority::creates_certificates;
+use super::holders::model_of;
 use crate::assess::{Context, Member, Round, rounds};
+use crate::topology::HostName;
 
 pub(super) fn list_rounds(cx: &Context<'_>) -> Vec<Problem> {
     let rounds = rounds(cx.request, cx.change);
@@ -27,4 +30,39 @@ fn describe(cx: &Context<'_>, round: &Round) -> String {
         }
     });
     Vec::from_iter(events).join("; ")
+}
+
+pub(super) fn find_hosts_needed_later(cx: &Context<'_>) -> Vec<Problem> {
+    let rounds = rounds(cx.request, cx.change);
+
+    let mut found = Vec::new();
+    for (round, leaves_in) in rounds.iter().zip(1..) {
+        for host in round.leave.iter().filter_map(|id| cx.hosts.host_of(cx.obs.nodes.get(id)?)) {
+            let later = rounds.iter().zip(1..).skip(leaves_in);
+            let uses = later.filter_map(|(round, number)| Some((number, use_of(cx, host, round)?)));
+            let Some((number, purpose)) = uses.last() else { continue };
+
+            let message = format!(
+                "the node on host {host} leaves in round {leaves_in}, but round {number} still {purpose}"
+            );
+            let cure =
+                format!("keep host {host} switched on, with its files, until safe-to-wipe says yes for it");
+            found.push(Problem::new(message).cure(cure));
+        }
+    }
+    found
+}
+
+fn use_of(cx: &Context<'_>, host: &HostName, round: &Round) -> Option<&'static str> {
+    let inventory = &cx.request.inventory;
+    let mut models = round.join.iter().filter_map(|new| model_of(cx.host_facts(new)?));
+
+    if inventory.control.as_ref() == Some(host) && cx.request.operation.is_one_by_one() {
+        Some("runs commands there, because it is the control_host")
+    } else if inventory.authority.as_ref() == Some(host) && creates_certificates(cx) && !round.join.is_empty()
+    {
+        Some("gets certificates from there, because it is the ca_host")
+    } else {
+        models.any(|model| model == host).then_some("copies KWDB from there")
+    }
 }

@@ -28,6 +28,15 @@ pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId])
     for message in taken_hosts(obs, Some(details), nodes) {
         answer.add_objection(message, ASK_OTHER_CLUSTER, Retry::NeedsPerson);
     }
+    let addresses = BTreeSet::from_iter(nodes.iter().filter_map(|node| obs.nodes.get(node)?.address.known()));
+    for message in addresses.into_iter().filter_map(|address| details.needed.get(address)) {
+        let cure = "keep that host on until the operation has ended, or is undone";
+        answer.add_objection(
+            message.clone(),
+            cure,
+            Retry::WhenFactChanges("unfinished operations".to_owned()),
+        );
+    }
     if let Some(why) = &details.journals_error {
         answer.object_to_unknown("what the journals say about these disks", why);
     }

@@ -693,7 +693,8 @@ impl Transition<'_> {
         let mut notes = ledger.notes.clone();
         notes.extend_from_slice(self.state.notes.closing_lines());
         notes.extend(ledger.failed_hooks());
-        notes.extend(ledger.plan.never_again());
+        notes.extend(ledger.plan.warnings_against_restarts());
+        notes.extend(ledger.plan.remaining_edits());
         let declared_gone = ledger.lost.iter().filter_map(|node| ledger.plan.leaving(*node));
         notes.extend(declared_gone.map(|node| ledger.plan.warning_against_restart(node)));
         notes.extend(ledger.stream_gaps.iter().map(ToString::to_string));
