@@ -80,10 +80,31 @@ impl Cluster {
             self.look_for_fuller_copies(&mut answer, &mut untested, &observation, on_progress).await;
             if answer.is_yes() {
                 answer.evidence.push(WATCHDOGS.to_owned());
+            } else {
+                answer.evidence.extend(self.ways_to_ask_for_newest_stores(names, &observation));
             }
             self.note_unheard_seed(&mut answer, &mut untested, &observation);
             Ok(Answer::new(answer, untested, observation))
         })
+    }
+
+    /// A host's name stands for all its nodes, because the store of an older one may have been moved aside there.
+    fn ways_to_ask_for_newest_stores(&self, names: &[NodeRef], observation: &Observation) -> Vec<String> {
+        let inventory = self.inventory();
+        let hosts = HostMap::new(observation, &inventory);
+
+        let advise = |name: &NodeRef| {
+            let NodeRef::Host(host) = name else { return None };
+            let [_, .., newest] = hosts.removed_from(host)[..] else { return None };
+            hosts.nodes_on(host).is_empty().then(|| {
+                format!(
+                    "the store of an older node may lie aside on host {host}; to ask only about the newest store, \
+                     name its node by the id: safe-to-wipe {}",
+                    newest.id.0
+                )
+            })
+        };
+        names.iter().filter_map(advise).collect()
     }
 
     /// Asks the hosts of the removed nodes in `answer` whether their disks may be wiped. Adds an objection to

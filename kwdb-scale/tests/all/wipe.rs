@@ -80,6 +80,18 @@ async fn host_whose_stop_a_journal_records_may_rejoin_with_its_old_data_deleted(
     apply_with_consent(&cluster, Change::add(["n6"]).options(delete_old_data)).await;
 }
 
+#[tokio::test]
+async fn only_the_newest_node_of_a_store_can_keep_it_from_being_deleted() {
+    let cluster = delayed_replication_with_n6_stopped_and_n5_lost().await;
+    apply_with_consent(&cluster, Change::add(["n5"]).old_data(OldData::MoveAside)).await;
+    apply_with_consent(&cluster, Change::remove(["n5"])).await;
+
+    let by_host = cluster.safe_to_wipe(["n5"]).await.unwrap();
+    assert!(!by_host.is_yes() && by_host.to_string().contains("safe-to-wipe 7"), "{by_host}");
+    assert!(cluster.safe_to_wipe([NodeId(7)]).await.unwrap().is_yes());
+    apply_with_consent(&cluster, Change::add(["n5"]).old_data(OldData::Delete)).await;
+}
+
 fn cluster_with_a_sync_period_and_dead_n4(release: &str) -> Cluster {
     let world = World::started_with(Config::release(release), StartMode::MultiReplica, 4);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 5) };

@@ -408,10 +408,13 @@ fn delete_or_move_obstacles(
 /// Lists what a deletion could lose (the last copy of rows, exports, foreign files), each with a manual cure.
 fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<(String, &'static str)> {
     let mut found = Vec::new();
-    for message in last_copies(cx.obs, cx.details, &old.ids()) {
-        found.push((message, KEEP_LAST_COPY));
+    // A node starts only on an empty store, so this one is that of the newest.
+    if let Some(newest) = old.nodes.last() {
+        found.extend(
+            last_copies(cx.obs, cx.details, &[newest.id]).into_iter().map(|why| (why, KEEP_LAST_COPY)),
+        );
+        found.extend(fuller_copy_obstacle(cx, newest.id));
     }
-    found.extend(old.nodes.iter().filter_map(|node| fuller_copy_obstacle(cx, node.id)));
     if let Some(why) = cx.details.and_then(|details| details.journals_error.as_ref()) {
         let message = format!("what the journals say about the store of host {host} is unknown: {why}");
         found.push((message, "plan again when they can be read"));
