@@ -413,7 +413,7 @@ impl Cluster {
             && !member.liveness.decommissioning
             && !member.liveness.draining
             && self.store_up(store)
-            && (used as f64) < self.config.store_capacity as f64 * max_usage
+            && (used as f64) < self.disk_size(&member.address) as f64 * max_usage
     }
 
     /// Picks a store for a new replica, which replaces `old` if that is given.

@@ -98,6 +98,8 @@ pub struct Cluster {
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Attributes of all stores of the node at each RPC address.
+    /// The nodes whose disks differ from [`Config::store_capacity`].
+    pub(crate) disk_sizes: BTreeMap<Address, u64>,
     pub(crate) attributes: BTreeMap<Address, std::collections::BTreeSet<String>>,
     /// Number of nodes that are not marked as decommissioning, including dead ones.
     pub(crate) unmarked_nodes: usize,
@@ -147,6 +149,7 @@ impl Cluster {
             vacuum_until: 0,
             connections_per_node: 0,
             start_flags: BTreeMap::new(),
+            disk_sizes: BTreeMap::new(),
             attributes: BTreeMap::new(),
             unmarked_nodes: 0,
             replicas_added: 0,
@@ -463,7 +466,7 @@ impl Cluster {
         let has_measured_disk = uptime > nanos(Duration::from_secs(60));
         let gauge = |value: u32| Some(if has_gauges { u64::from(value) } else { 0 });
 
-        let capacity = self.config.store_capacity;
+        let capacity = self.disk_size(&member.address);
         let used = store.disk_bytes(self.now);
         StoreRow {
             node_id: member.id,

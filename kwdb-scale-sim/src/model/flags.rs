@@ -16,6 +16,15 @@ impl Cluster {
         self.attributes.insert(address.clone(), attributes.iter().map(|&name| name.to_owned()).collect());
     }
 
+    /// Sets the size of the disk of each store of the node at an RPC address, which need not run yet.
+    pub fn set_disk_size(&mut self, address: &Address, bytes: u64) {
+        self.disk_sizes.insert(address.clone(), bytes);
+    }
+
+    pub(crate) fn disk_size(&self, address: &Address) -> u64 {
+        self.disk_sizes.get(address).copied().unwrap_or(self.config.store_capacity)
+    }
+
     pub(crate) fn start_flags(&self, address: &Address) -> SharedFlags {
         self.start_flags.get(address).cloned().unwrap_or_default()
     }

@@ -36,6 +36,7 @@ mod property;
 mod recommission;
 mod repair;
 mod review;
+mod rounds;
 mod seeds;
 mod series;
 mod series_bytes;
