@@ -9,6 +9,7 @@ use kwdb_scale_core::assess::assess_with;
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::forecast::forecast;
+use kwdb_scale_core::host_facts::{StoreContent, StoreFacts};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::plan_with;
 use kwdb_scale_core::policy::Policy;
@@ -99,5 +100,40 @@ fn zones(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, parsing, planning, zones);
+/// The time should grow no faster than the number of rounds.
+fn rounds(c: &mut Criterion) {
+    let (nodes, ranges, policy) = (100, 10_000, Policy::default());
+    let mut replies = replies(nodes, ranges);
+    place_randomly(&mut replies, nodes, true);
+
+    let mut group = c.benchmark_group("rounds");
+    group.sample_size(10);
+    for rounds in [1, 5, 10, 30] {
+        let (mut request, mut hosts) = request(nodes + rounds);
+        let new = Vec::from_iter((nodes + 1..=nodes + rounds).map(|n| HostName::new(format!("h{n}"))));
+        for (index, name) in new.iter().enumerate() {
+            hosts.insert(name.clone(), Fact::Known(free_host(name, index % 3)));
+        }
+        let leaving = (1..=rounds).map(|n| NodeRef::Id(NodeId(n))).collect();
+        request.operation = Goal::ReplaceOneByOne { nodes: leaving, hosts: new };
+
+        let observation = Observation::build(&address(1), &replies, hosts);
+        let run = || plan_with(black_box(&observation), &Details::default(), &request, &policy);
+        assert_eq!(run().err(), None, "the cluster is healthy, so there is a plan");
+        group.bench_function(BenchmarkId::from_parameter(rounds), |b| b.iter(run));
+    }
+    group.finish();
+}
+
+fn free_host(name: &HostName, zone: usize) -> HostFacts {
+    let mut facts = HostFacts::new(name.clone(), false);
+    facts.build = Fact::Known("V3.2.1".into());
+    facts.stores = vec![StoreFacts::new("/data", Fact::Known(StoreContent::Absent))];
+    facts.listening = Fact::Known(Vec::new());
+    facts.can_authenticate = Fact::Known(true);
+    facts.placement.get_or_insert_default().locality = format!("zone=z{zone}").into();
+    facts
+}
+
+criterion_group!(benches, parsing, planning, zones, rounds);
 criterion_main!(benches);
