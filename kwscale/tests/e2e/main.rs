@@ -199,6 +199,14 @@ const SYSTEMD: &[Entry] = &[
     both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("systemd_cures_move_all_members", fleet::cures::all_members_move_to_bare_machines),
+    both(
+        "systemd_manual_renews_all_machines",
+        fleet::renewal::example_moves_all_members_and_leaves_a_whole_cluster,
+    ),
+    both(
+        "systemd_ca_host_is_kept_for_later_rounds",
+        fleet::renewal::ca_host_is_not_safe_to_wipe_between_rounds,
+    ),
     both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_wrong_machine_answers", fleet::copies::wrong_machine_answers),

@@ -3,7 +3,7 @@
 #
 #   fleet.sh image               make the base image in FLEET_IMAGE, with debootstrap; only this needs the network
 #   fleet.sh up                  boot db1 to db4, and the operator's machine adm, in FLEET_DIR
-#   fleet.sh add HOST...         boot more hosts: db5, db6
+#   fleet.sh add HOST...         boot more hosts: db5, db6, db7
 #   fleet.sh down                end all hosts and delete them
 #   fleet.sh run HOST LINE       run a shell command as root
 #   fleet.sh ssh HOST LINE       run one in an SSH session of the user ops, who has sudo and a key for all hosts
@@ -260,7 +260,7 @@ up() {
   echo "$CGROOT$(sed -n 's|^0::||p' /proc/self/cgroup | sed 's|/$||')/$NAME" >"$STATE/cgroup"
   ssh-keygen -q -t ed25519 -N '' -C ops -f "$STATE/keys/ops"
   echo '127.0.0.1 localhost' >"$STATE/etc-hosts"
-  for host in adm db{1..6}; do
+  for host in adm db{1..7}; do
     ssh-keygen -q -t ed25519 -N '' -C "$host" -f "$STATE/keys/$host"
     echo "$host,$NET.$(number "$host") $(cat "$STATE/keys/$host.pub")" >>"$STATE/known_hosts"
     echo "$NET.$(number "$host") $host" >>"$STATE/etc-hosts"
@@ -276,7 +276,7 @@ up() {
 add() {
   local host
   for host; do
-    [[ $host =~ ^(adm|db[1-6])$ && ! -e $STATE/hosts/$host ]] || die "$host is no host that can be added"
+    [[ $host =~ ^(adm|db[1-7])$ && ! -e $STATE/hosts/$host ]] || die "$host is no host that can be added"
     image "$host"
     switch_on "$host"
   done

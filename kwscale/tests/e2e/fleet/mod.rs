@@ -8,6 +8,7 @@ pub(crate) mod distance;
 pub(crate) mod first_day;
 pub(crate) mod network;
 pub(crate) mod outage;
+pub(crate) mod renewal;
 pub(crate) mod restart;
 pub(crate) mod sites;
 pub(crate) mod units;
