@@ -1,36 +1,27 @@
 //! The state of a cluster and of its operations.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
-use std::time::Duration;
+mod hosts;
+mod operations;
 
-use futures_util::future::{BoxFuture, Either, join_all, select};
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
-use kwdb_scale_core::execute::SavedSetting;
+use kwdb_scale_core::diagnosis::{Diagnosis, diagnose};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
-use kwdb_scale_core::observation::{HostMap, Mismatch, Node, Observation};
-use kwdb_scale_core::policy::{Policy, TIME_UNTIL_DEAD};
-use kwdb_scale_core::ports::distance::{unless_silent, unless_silent_on};
-use kwdb_scale_core::ports::{Gateway, HostFacts, ProcessState, StopNode};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
+use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::rows::StoreRow;
-use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
-use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{History, Past, Why};
-use crate::progress::{NOT_SHARED, Snapshot};
-
-/// Time for which the status waits for the host of a dead node.
-const HOST_DEADLINE: Duration = Duration::from_secs(3);
-/// Time for the inspection of a host that has answered.
-const INSPECTION_DEADLINE: Duration = Duration::from_secs(10);
+use crate::history::Past;
+use crate::progress::Snapshot;
 
 /// The state of a cluster and of its operations, as `kwscale status` prints it.
 ///
@@ -76,7 +67,8 @@ pub struct Status {
     /// The progress of the operation that runs on this machine, or on any machine of the shared store.
     pub running: Option<Snapshot>,
     /// The newest operation if it is unfinished, and otherwise the one that ended last. It is
-    /// [`Why::Running`] only if another machine that shares only the lock runs it.
+    /// [`Why::Running`](crate::Why::Running)
+    /// only if another machine that shares only the lock runs it.
     pub last: Option<Past>,
     /// The operations that have not ended, newest first.
     pub unfinished: Vec<Past>,
@@ -233,159 +225,6 @@ impl Cluster {
             status
         })
     }
-
-    /// Asks the host of each sick node whether that node still runs. Sets [`NodeStatus::is_cut_off`], and
-    /// updates [`NodeStatus::diagnosis`]. Adds a [finding](Status::findings) if another machine answers for
-    /// such a host.
-    ///
-    /// This waits three seconds for a silent host, and up to ten for a slow one, plus the time that a distant
-    /// one needs for its round trips. It asks the hosts because a node that is cut off accepts no SQL login.
-    pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
-        let sick = status.nodes.iter_mut().filter(|node| node.diagnosis.is_some());
-        let mismatches = join_all(sick.map(|node| self.diagnose_on_host(node, observation))).await;
-
-        for mismatch in mismatches.into_iter().flatten() {
-            let finding = Finding::new(Mismatch::CHECK, Severity::Warn, mismatch.to_string());
-            status.findings.push(finding.cure(mismatch.cure()));
-        }
-    }
-
-    /// Asks a node's host, and updates its diagnosis. If another machine answers, returns that mismatch
-    /// instead.
-    async fn diagnose_on_host(&self, node: &mut NodeStatus, observation: &Observation) -> Option<Mismatch> {
-        let (mut clue, facts) = self.ask_and_inspect_host(node, observation).await;
-        if let Some(facts) = &facts
-            && let Some(address) = node.address.as_deref()
-            && let Some(mismatch) = Mismatch::find(observation, facts, &address.into())
-        {
-            return Some(mismatch);
-        }
-
-        // A node that the cluster takes for dead is cut off if its process still runs.
-        if node.class == NodeClass::Dead {
-            node.is_cut_off = whether_process_runs(clue);
-        }
-        // The host's disks may show why the process has ended. KWDB's own figures are from before its end.
-        if clue == Some(Clue::ProcessEnded)
-            && let Some(facts) = &facts
-        {
-            clue = Some(Clue::of_ended_process(facts));
-        }
-        node.diagnosis = diagnose(observation, node.id, clue);
-        None
-    }
-
-    /// Asks a host whether its node runs, and at the same time inspects it, which shows whether the right
-    /// machine has answered. After a yes or a no, waits for the whole inspection. After an unclear answer it
-    /// waits `HOST_DEADLINE`, and for a host that does not answer, not at all.
-    async fn ask_and_inspect_host(
-        &self,
-        node: &NodeStatus,
-        observation: &Observation,
-    ) -> (Option<Clue>, Option<HostFacts>) {
-        let question = pin!(self.ask_host(observation, node.id));
-        let inspection = pin!(self.inspect_host(node, observation));
-
-        // The inspection is polled first. In a simulation it ends at once, so that no tokio timer is needed.
-        match select(inspection, question).await {
-            Either::Left((facts, question)) => (question.await, facts),
-            Either::Right((clue, inspection)) if whether_process_runs(clue).is_some() => {
-                (clue, inspection.await)
-            }
-            Either::Right((Some(Clue::HostSilent), _)) => (Some(Clue::HostSilent), None),
-            Either::Right((clue, inspection)) => {
-                (clue, unless_silent(HOST_DEADLINE, sleep, inspection).await.flatten())
-            }
-        }
-    }
-
-    async fn inspect_host(&self, node: &NodeStatus, observation: &Observation) -> Option<HostFacts> {
-        // A simulation may have a mock that expects no inspection here.
-        self.0.access.real()?;
-
-        let host = node.host.as_ref()?;
-        unless_silent(INSPECTION_DEADLINE, sleep, self.ports_of(observation).lifecycle.inspect(host))
-            .await?
-            .ok()
-    }
-
-    /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.
-    pub(crate) async fn is_running(&self, observation: &Observation, node: NodeId) -> Option<bool> {
-        whether_process_runs(self.ask_host(observation, node).await)
-    }
-
-    /// Returns whether a node's process runs, has ended, or has a silent host. `None` if that stays unclear.
-    async fn ask_host(&self, observation: &Observation, node: NodeId) -> Option<Clue> {
-        let node = &probe_target(observation, &HostMap::new(observation, &self.inventory()), node)?;
-        let ports = self.ports();
-
-        let is_silent =
-            match unless_silent_on(&*ports.clock, node.deadline, ports.lifecycle.process(node)).await {
-                Some(Ok(ProcessState::Running)) => return Some(Clue::ProcessRuns),
-                Some(Ok(ProcessState::Stopped)) => return Some(Clue::ProcessEnded),
-                Some(Ok(ProcessState::Unknown)) => false,
-                Some(Err(error)) => error.kind().is_transient(),
-                None => true,
-            };
-        (is_silent && node.host.is_some()).then_some(Clue::HostSilent)
-    }
-
-    /// Adds the running and the last operation. Errors go to [`Status::unknown`].
-    async fn add_operations(&self, status: &mut Status, observation: &Observation) {
-        let mut note_error = |error: Error| status.unknown.push(format!("operations: {error}"));
-        if let Err(error) = self.check_store().await {
-            note_error(error);
-        }
-        let running = self.progress().await.map_err(&mut note_error).ok().flatten();
-        let history = self.recent_history().await.map_err(note_error);
-
-        let is_history_known = history.is_ok();
-        let mut history = history.unwrap_or_default();
-        if let Some(cluster) = observation.cluster_id.known() {
-            history = history.only(cluster);
-        }
-
-        // An operation that holds the lock, but shows no progress here, runs on another machine.
-        let elsewhere = match running {
-            Some(_) => None,
-            None => history.operations().find(|past| past.why() == Some(Why::Running)),
-        };
-        if elsewhere.is_some() && self.store().is_none() {
-            status.unknown.push(format!("progress within the current step: {NOT_SHARED}"));
-        }
-
-        let unfinished = history.unfinished();
-        // An unfinished repair may have left `server.time_until_store_dead` lowered.
-        let lowered = unfinished.iter().find_map(|past| past.ledger().lowered_dead_time(observation));
-        status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
-
-        if is_history_known {
-            status.leaving_without_record = nodes_leaving_without_record(&history, observation);
-        }
-
-        status.unfinished = unfinished.into_iter().cloned().collect();
-        status.last = elsewhere.or(history.last()).cloned();
-        status.last_progress = match &running {
-            Some(running) => running.last_progress,
-            None => {
-                let last_if_unfinished = status.last.as_ref().filter(|past| past.why().is_some());
-                last_if_unfinished.map(Past::last_progress)
-            }
-        };
-        status.running = running;
-    }
-
-    /// Returns the leaving nodes if ranges are dropping replicas while no operation holds the lock.
-    async fn unwatched_decommission(&self, observation: &Observation) -> Option<Unwatched> {
-        let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
-        // If the lock cannot be read, assume that no operation guards these ranges.
-        if ranges == 0 || self.lock_holder().await.is_some() {
-            return None;
-        }
-
-        let nodes = observation.of_class(NodeClass::Leaving).map(|node| node.id).collect();
-        Some(Unwatched { nodes, ranges })
-    }
 }
 
 impl Status {
@@ -438,29 +277,6 @@ impl Status {
     }
 }
 
-/// Returns the leaving nodes that neither the last operation nor an unfinished one has marked, for example
-/// after a decommission by hand. Omits those that are already empty (`is_drained`).
-fn nodes_leaving_without_record(history: &History, observation: &Observation) -> Vec<NodeId> {
-    let mut operations = history.unfinished();
-    operations.extend(history.last());
-
-    observation
-        .of_class(NodeClass::Leaving)
-        .filter(|node| !node.is_drained())
-        .map(|node| node.id)
-        .filter(|id| !operations.iter().any(|past| past.ledger().marked.contains(id)))
-        .collect()
-}
-
-fn low_dead_time_finding(saved: &SavedSetting) -> Finding {
-    let message = format!(
-        "a repair has lowered {TIME_UNTIL_DEAD} to {}, so any member that is down for one to two minutes is rebuilt",
-        saved.ours
-    );
-    Finding::new("gone-known", Severity::Warn, message)
-        .cure("stop no live member until that repair has ended or is undone")
-}
-
 /// The facts that could not be read, each with the reason.
 #[derive(Default)]
 struct Unknowns(Vec<Unknown>);
@@ -500,35 +316,6 @@ impl Unknowns {
         };
         self.0.into_iter().map(line).collect()
     }
-}
-
-fn whether_process_runs(clue: Option<Clue>) -> Option<bool> {
-    match clue? {
-        Clue::ProcessRuns => Some(true),
-        Clue::ProcessEnded => Some(false),
-        _ => None,
-    }
-}
-
-/// Builds the argument of `NodeLifecycle::process`, which asks whether the node `id` runs. Despite its type,
-/// nothing is stopped. Returns `None` if an address is unknown, or if a newer node has the same address and
-/// may answer in its place.
-fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> Option<StopNode> {
-    let node = observation.nodes.get(&id)?;
-    let address = node.address.known()?;
-    if observation.nodes.values().any(|other| other.id > id && other.address == node.address) {
-        return None;
-    }
-
-    let member = observation.of_class(NodeClass::Member).next()?;
-    let via = Gateway {
-        node: member.id,
-        address: member.address.known()?.clone(),
-        sql_address: member.sql_address.known()?.clone(),
-        host: hosts.host_of(member).cloned(),
-    };
-    let host = hosts.host_of(node).cloned();
-    Some(StopNode { node: id, address: address.clone(), host, via, deadline: HOST_DEADLINE })
 }
 
 /// Builds one node's part of the status. Each fact that is unknown becomes `None`, and is noted in `unknown`.
