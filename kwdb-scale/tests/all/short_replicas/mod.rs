@@ -1,15 +1,14 @@
 //! Time-series replicas that lack rows, which are called "short".
-//!
-//! A `Plant` is a cluster with the spare host n9, and the time-series table `plant.meters` of `RANGES`
-//! ranges.
 
 mod crashes;
 mod distance;
 mod grown;
 mod jobs;
+mod plant;
 mod repairs;
 mod resumes;
 mod rewrite;
+mod sources;
 mod suspicions;
 mod wiping;
 
@@ -29,6 +28,8 @@ use kwdb_scale::{
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus, ZoneTarget};
 use tokio::sync::Notify;
 
+pub(crate) use self::plant::*;
+pub(crate) use self::sources::*;
 use crate::switches::Switches as _;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -36,251 +37,6 @@ const MINUTE: Duration = Duration::from_secs(60);
 const UNTIL_REPLICATED_AGAIN: Duration = Duration::from_secs(3000);
 pub(crate) const RANGES: usize = 12;
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Counting {
-    Works,
-    Takes(Duration),
-    Fails,
-    IsUnsupported,
-    Hangs,
-    /// This many further counts work, and the others fail.
-    FailsAfter(usize),
-    /// The next count exceeds the statement timeout, and the others work.
-    TimesOutOnce,
-}
-
-/// A source that records the counts of rows, and can disturb them.
-#[derive(Debug)]
-pub(crate) struct RowCounter {
-    world: World,
-    counting: Mutex<Counting>,
-    counts: Mutex<Vec<Vec<NodeId>>>,
-    hangs: Notify,
-}
-
-impl RowCounter {
-    pub(crate) fn new(world: &World) -> Arc<Self> {
-        let counting = Mutex::new(Counting::Works);
-        Arc::new(Self { world: world.clone(), counting, counts: Mutex::default(), hangs: Notify::new() })
-    }
-
-    pub(crate) fn set(&self, counting: Counting) {
-        *self.counting.lock().unwrap() = counting;
-    }
-
-    /// Returns the nodes of each count since the last call.
-    pub(crate) fn take_counts(&self) -> Vec<Vec<NodeId>> {
-        std::mem::take(&mut self.counts.lock().unwrap())
-    }
-}
-
-#[async_trait]
-impl FactSource for RowCounter {
-    fn seeds(&self) -> Vec<Address> {
-        self.world.facts().seeds()
-    }
-
-    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        if let Query::RowCounts { nodes, .. } = query {
-            self.counts.lock().unwrap().push(nodes.clone());
-
-            let counting = *self.counting.lock().unwrap();
-            match counting {
-                Counting::Works => {}
-                Counting::Takes(time) => self.world.advance(time),
-                Counting::FailsAfter(left @ 1..) => self.set(Counting::FailsAfter(left - 1)),
-                Counting::TimesOutOnce => {
-                    self.set(Counting::Works);
-                    return Err(PortError::new(PortErrorKind::Deadline, "statement timeout"));
-                }
-                Counting::Fails | Counting::FailsAfter(0) => {
-                    return Err(PortError::new(PortErrorKind::Other, "the engine has failed"));
-                }
-                Counting::IsUnsupported => {
-                    return Err(PortError::new(PortErrorKind::Unsupported, "no such query"));
-                }
-                Counting::Hangs => {
-                    self.hangs.notify_one();
-                    std::future::pending().await
-                }
-            }
-        }
-        self.world.facts().fetch(gateway, query).await
-    }
-}
-
-type ChangeAnswer = dyn Fn(&Address, Result<Answer, PortError>) -> Result<Answer, PortError> + Send + Sync;
-
-struct ChangedAnswers {
-    source: Arc<RowCounter>,
-    change: Box<ChangeAnswer>,
-}
-
-impl std::fmt::Debug for ChangedAnswers {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ChangedAnswers")
-    }
-}
-
-#[async_trait]
-impl FactSource for ChangedAnswers {
-    fn seeds(&self) -> Vec<Address> {
-        self.source.seeds()
-    }
-
-    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        (self.change)(gateway, self.source.fetch(gateway, query).await)
-    }
-}
-
-pub(crate) fn ignore_progress(_: usize, _: usize) {}
-
-pub(crate) fn create_time_series_table(world: &World) {
-    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
-    world.cluster().create_table(table).unwrap();
-    world.advance(15 * MINUTE);
-}
-
-pub(crate) fn create_a_thousand_tables(world: &World) {
-    for table in 0..1000 {
-        let table =
-            TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", &format!("t{table}"), 5) };
-        world.cluster().create_table(table).unwrap();
-    }
-    world.advance(30 * MINUTE);
-}
-
-/// Makes a count of one range of `plant.meters` take three times `per_replica`.
-pub(crate) fn slow_down_counts(world: &World, per_replica: Duration) {
-    world.cluster().set_series_costs("plant", "meters", per_replica, Duration::ZERO).unwrap();
-}
-
-pub(crate) fn series_ranges(world: &World) -> Vec<RangeId> {
-    let answer = world.cluster().rows(&SimHost::numbered(1).address, &Query::Ranges).unwrap();
-    let Rows::Ranges(ranges) = answer.rows else { panic!("{answer:?}") };
-    ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries).map(|range| range.range_id).collect()
-}
-
-/// Empties the replica of a node in its newest range, which no sample reaches. Counts are slow from now on.
-pub(crate) fn lose_rows_beyond_the_sample(world: &World, node: NodeId) -> RangeId {
-    slow_down_counts(world, Duration::from_secs(1));
-    let mut ranges = series_ranges(world).into_iter().rev();
-    ranges.find(|range| world.cluster().lose_rows_of_range(node, *range)).unwrap()
-}
-
-/// Does what the manual tells a person: rewrites `plant.meters` until no replica is short.
-pub(crate) fn rewrite_rows(world: &World) {
-    let mut model = world.cluster();
-    model.set_setting(FOLLOWER_READS, "0.000001").unwrap();
-    for _ in 0..40 {
-        model.rewrite_table(&SimHost::numbered(1).address, "plant", "meters").unwrap();
-    }
-    model.reset_setting(FOLLOWER_READS).unwrap();
-    assert_eq!(model.short_replicas(), []);
-}
-
-/// Starts a scale-out by several nodes, and crashes before it starts the second.
-pub(crate) async fn crash_once_a_node_has_joined(world: &World, cluster: &Cluster, order: kwdb_scale::Start) {
-    let joined = Arc::new(Notify::new());
-    let notify = joined.clone();
-    let new_node = NodeId(u32::try_from(cluster.observe().await.unwrap().nodes.len()).unwrap() + 1);
-    world.when(move |model| model.membership_status(new_node).is_some(), move |_| notify.notify_one());
-
-    cluster.start(order).await.unwrap();
-    joined.notified().await;
-    cluster.simulate_crash().await;
-}
-
-/// Stops the node of a host with SIGTERM at a time, and starts it again `downtime` after its exit.
-pub(crate) fn reboot_at(world: &World, host: u16, at: jiff::Timestamp, downtime: Duration) {
-    const LONGEST_DRAIN: Duration = Duration::from_secs(5);
-
-    let address = SimHost::numbered(host).address;
-    world.at(at, move |model| assert!(model.stop_node(&address)));
-    restart_at(world, host, at + LONGEST_DRAIN + downtime);
-}
-
-pub(crate) fn restart_at(world: &World, host: u16, at: jiff::Timestamp) {
-    let members = Vec::from_iter((1..=3).map(|n| SimHost::numbered(n).address));
-    let start = SimHost::numbered(host).node_start(StartMode::MultiReplica, members);
-    world.at(at, move |model| assert!(model.start_node(start).is_ok()));
-}
-
-pub(crate) fn is_running(world: &World, node: u16) -> bool {
-    world.cluster().rows(&SimHost::numbered(node).address, &Query::Cluster).is_ok()
-}
-
-/// A cluster with a time-series table, whose counts of rows a test can see and disturb.
-struct Plant {
-    world: World,
-    counter: Arc<RowCounter>,
-    cluster: Cluster,
-}
-
-impl Plant {
-    async fn with_members(members: u16) -> Self {
-        Self::on(World::started(members)).await
-    }
-
-    async fn on(world: World) -> Self {
-        world.add_host(SimHost::numbered(9));
-        create_time_series_table(&world);
-
-        let counter = RowCounter::new(&world);
-        let facts = counter.clone();
-        let builder =
-            ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
-        Self { cluster: builder.build().await.unwrap(), world, counter }
-    }
-
-    async fn cluster_with_answers(
-        &self,
-        change: impl Fn(&Address, Result<Answer, PortError>) -> Result<Answer, PortError> + Send + Sync + 'static,
-    ) -> Cluster {
-        let facts = Arc::new(ChangedAnswers { source: self.counter.clone(), change: Box::new(change) });
-        let builder = ClusterBuilder::simulated(&self.world);
-        builder.ports(move |ports| Ports { facts: facts.clone(), ..ports }).build().await.unwrap()
-    }
-
-    fn lose_rows(&self, node: NodeId) {
-        self.world.cluster().lose_rows(node);
-    }
-
-    async fn finding(&self, change: Change, check: &str) -> Finding {
-        let review = self.cluster.review(change).await.unwrap();
-        let finding = review.findings().iter().find(|finding| finding.check == check);
-        finding.unwrap_or_else(|| panic!("{:#?}", review.findings())).clone()
-    }
-
-    async fn severity_of_row_check(&self, change: Change) -> Severity {
-        self.finding(change, "replica-rows").await.severity
-    }
-
-    async fn start(&self, change: Change) -> Operation {
-        self.cluster.start(self.cluster.plan(change).await.unwrap()).await.unwrap()
-    }
-
-    async fn crash_after_marking_n4(&self) {
-        let marked = Arc::new(Notify::new());
-        let notify = marked.clone();
-        let is_marked =
-            |model: &Model| model.membership_status(NodeId(4)) == Some(MembershipStatus::Decommissioning);
-        self.world.when(is_marked, move |_| notify.notify_one());
-
-        self.start(Change::remove(["n4"])).await;
-        marked.notified().await;
-        self.cluster.simulate_crash().await;
-    }
-
-    async fn resume(&self) -> Operation {
-        self.cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap()
-    }
-
-    async fn warned_in_history(&self) -> BTreeSet<Option<NodeId>> {
-        short_nodes(&self.cluster.history().await.unwrap().last().unwrap().warnings())
-    }
-}
 
 /// Returns the node of each warning of short replicas, or `None` for a warning that names no node.
 fn short_nodes(warnings: &[Warning]) -> BTreeSet<Option<NodeId>> {
