@@ -276,17 +276,18 @@ async fn scale_out_at_a_raised_rate_restores_the_settings() {
     assert_eq!(rate_and_balance_settings(&world), before);
 }
 
-fn four_members_with_dead_n4() -> Cluster {
+fn four_members_with_dead_n4() -> World {
     let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 4, range_mib: 1 }.settled();
     world.cluster().kill_node(&SimHost::numbered(4).address);
     let until_seen_down = Duration::from_secs(60);
     world.advance(until_seen_down);
-    Cluster::simulated(&world)
+    world
 }
 
 #[tokio::test]
 async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
-    let cluster = four_members_with_dead_n4();
+    let world = four_members_with_dead_n4();
+    let cluster = Cluster::simulated(&world);
 
     // The servers' rate is 16 MiB/s.
     let slower = Change::remove(["n4"]).gone().rate("8MiB".parse().unwrap());
@@ -297,13 +298,23 @@ async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
 
 #[tokio::test]
 async fn dead_node_can_be_removed_at_a_raised_copy_rate() {
-    let cluster = four_members_with_dead_n4();
+    let world = four_members_with_dead_n4();
+    let cluster = Cluster::simulated(&world);
 
     // The servers' rate is 16 MiB/s.
     let faster = Change::remove(["n4"]).gone().rate("64MiB".parse().unwrap());
     let plan = cluster.plan_within(faster, PATIENCE).await.unwrap();
+    let before = rate_and_balance_settings(&world);
+    let (sender, rate_at_mark) = std::sync::mpsc::channel();
+    world.when(
+        |model| crate::network::is_marked(model, NodeId(4)),
+        move |model| sender.send(model.setting(RECOVERY_RATE).map(str::to_owned)).unwrap(),
+    );
 
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    assert_eq!(rate_at_mark.try_recv().unwrap().as_deref(), Some("64 MiB"));
+    assert_eq!(rate_and_balance_settings(&world), before);
 }
 
 async fn forecast_of_scale_in_with_100_gib_of(kind: RangeKind) -> Forecast {

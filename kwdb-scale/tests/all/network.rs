@@ -32,7 +32,7 @@ fn settled_members(members: u16) -> World {
     world
 }
 
-fn is_marked(model: &Model, node: NodeId) -> bool {
+pub(crate) fn is_marked(model: &Model, node: NodeId) -> bool {
     use MembershipStatus::{Decommissioned, Decommissioning};
     matches!(model.membership_status(node), Some(Decommissioning | Decommissioned))
 }
