@@ -3,10 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::TimeZone;
+use jiff::civil::{Date, Time};
+use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::words::parse_duration;
+
+const ZONES: &str =
+    "a zone may follow, such as Z, +08:00, or the exact name of one in brackets, such as [Asia/Shanghai]";
 
 /// Formats the time of day, with the date unless it is today.
 pub(crate) fn clock(at: Timestamp) -> String {
@@ -20,28 +23,28 @@ pub(crate) fn date_and_time(at: Timestamp) -> String {
 
 pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
     parse_until_in(&local_zone(), text, Timestamp::now()).ok_or_else(|| {
-        "expected a local time such as 06:00 or '2030-01-31 06:00', or a positive duration such as 4h or 90m".to_owned()
+        format!("expected a time such as 06:00 or '2030-01-31 06:00', or a positive duration such as 4h or 90m; {ZONES}")
     })
 }
 
-/// Parses a timestamp, or a local date with or without a time.
+/// Parses a date, with or without a time and a zone.
 pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
     // A column of nanoseconds ends in 2262, and KWDB rejects a comparison with a later time.
     let fits_every_table = |at: &Timestamp| i64::try_from(at.as_nanosecond()).is_ok();
 
-    let text = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
-    text.parse().ok().or_else(|| parse_civil(&local_zone(), &text)).filter(fits_every_table).ok_or_else(|| {
-        "expected a date between 1678 and 2261, such as 2027-01-02, '2027-01-02 03:00', 2027-01-02T03:00Z or '2027-01-02T03:00[Asia/Shanghai]'; \
-         leave the option out for no limit"
-            .to_owned()
+    parse_moment(&local_zone(), &to_ascii(text)).filter(fits_every_table).ok_or_else(|| {
+        format!(
+            "expected a date between 1678 and 2261, such as 2027-01-02, and perhaps a time with a colon, such as \
+             '2027-01-02 03:00'; {ZONES}; leave the option out for no limit"
+        )
     })
 }
 
-/// Parses a timestamp, a duration from `now`, a local date and time, or a time of day, which means its next
-/// occurrence.
-fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
-    if let Ok(exact) = text.parse() {
-        return Some(exact);
+/// Parses a date as [`moment`] does, a duration from `now`, or a time of day, which means its next occurrence.
+fn parse_until_in(local: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
+    let text = &to_ascii(text);
+    if let Some(at) = parse_moment(local, text) {
+        return Some(at);
     }
 
     // The parser of durations would read 06:00:00 as six hours.
@@ -50,11 +53,7 @@ fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timesta
         return now.checked_add(duration).ok();
     }
 
-    if let Some(at) = parse_civil(zone, text) {
-        return Some(at);
-    }
-
-    let time = parse_time(text)?;
+    let (time, zone) = parse_time_and_zone(local, text)?;
     let today = zone.to_datetime(now).date();
     let time_on = |day: Date| zone.to_timestamp(day.to_datetime(time)).ok();
     match time_on(today) {
@@ -63,28 +62,75 @@ fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timesta
     }
 }
 
-/// jiff ignores the zone in `2027-01-02T03:00[UTC]` when it reads a civil time.
-fn parse_civil(local: &TimeZone, text: &str) -> Option<Timestamp> {
-    let (civil, zone) = match text.split_once('[') {
-        Some((civil, name)) => (civil.trim_end(), named_zone(name.strip_suffix(']')?)?),
-        None => (text, local.clone()),
-    };
-    zone.to_timestamp(parse_date_and_time(civil)?).ok()
+/// Chinese input methods write full-width digits and signs, and dates such as `2027年1月2日`.
+fn to_ascii(text: &str) -> String {
+    const FULL_WIDTH_OFFSET: u32 = '！' as u32 - '!' as u32;
+
+    let ascii = text.chars().map(|character| match character {
+        '！'..='～' => char::from_u32(character as u32 - FULL_WIDTH_OFFSET).unwrap_or(character),
+        '年' | '月' => '-',
+        '日' | '\u{3000}' => ' ',
+        other => other,
+    });
+    String::from_iter(ascii).trim().to_owned()
 }
 
-fn parse_date_and_time(text: &str) -> Option<DateTime> {
-    if let Ok(iso) = text.parse() {
-        return Some(iso);
+fn parse_moment(local: &TimeZone, text: &str) -> Option<Timestamp> {
+    let (date, rest) = split_where_none_of(text, "-/");
+    let date = match date.find(['-', '/']) {
+        None => date.parse().ok()?,
+        // With the year last, the order of month and day would be a guess.
+        Some(4) => Date::strptime("%Y-%m-%d", date.replace('/', "-")).ok()?,
+        Some(_) => return None,
+    };
+
+    let (time, zone) = parse_time_and_zone(local, rest.trim_start_matches([' ', 'T', 't']))?;
+    zone.to_timestamp(date.to_datetime(time)).ok()
+}
+
+/// Without a time, returns midnight.
+fn parse_time_and_zone(local: &TimeZone, text: &str) -> Option<(Time, TimeZone)> {
+    let (text, name) = match text.split_once('[') {
+        Some((text, name)) => (text, Some(name.strip_suffix(']')?)),
+        None => (text, None),
+    };
+    let (time, offset) = split_where_none_of(text, ":.,");
+    let offset = offset.trim();
+    // ISO 8601 reads `08-30` as an hour and an offset, but a person means half past eight.
+    if (1..=2).contains(&time.len()) && offset.starts_with('-') {
+        return None;
     }
 
-    let (date, time) = text.split_once(' ')?;
-    let date = Date::strptime("%Y-%m-%d", date).ok()?;
-    Some(date.to_datetime(parse_time(time.trim_start())?))
+    let zone = match (offset, name) {
+        ("", None) => local.clone(),
+        ("", Some(name)) => named_zone(name)?,
+        (offset, _) => TimeZone::fixed(parse_offset(offset)?),
+    };
+    let time = if time.is_empty() { Time::midnight() } else { parse_time(time)? };
+    Some((time, zone))
 }
 
-/// ISO 8601 demands two digits for the hour, but people write `3:00`.
+/// Splits `text` before the first character that is neither a digit nor one of the `signs`.
+fn split_where_none_of<'a>(text: &'a str, signs: &str) -> (&'a str, &'a str) {
+    let end = text.find(|character: char| !character.is_ascii_digit() && !signs.contains(character));
+    text.split_at(end.unwrap_or(text.len()))
+}
+
+fn parse_offset(text: &str) -> Option<Offset> {
+    let text = text.to_ascii_uppercase();
+    let text = text.strip_prefix("UTC").or(text.strip_prefix("GMT")).unwrap_or(&text);
+    if matches!(text, "" | "Z") {
+        return Some(Offset::UTC);
+    }
+
+    let size = parse_time(text.strip_prefix(['+', '-'])?)?.duration_since(Time::midnight());
+    Offset::try_from(if text.starts_with('-') { -size } else { size }).ok()
+}
+
+/// ISO 8601 demands two digits for the hour, but people write `3:00` and `+8`.
 fn parse_time(text: &str) -> Option<Time> {
-    Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text)).ok()
+    let hour = text.split(':').next()?;
+    if hour.len() == 1 { format!("0{text}").parse().ok() } else { text.parse().ok() }
 }
 
 fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
@@ -123,6 +169,47 @@ mod tests {
     }
 
     #[test]
+    fn every_option_takes_the_same_spellings() {
+        let shanghai = TimeZone::posix("CST-8").unwrap();
+        let new_year: Timestamp = "2026-12-31T16:00:00Z".parse().unwrap();
+        let parse = |text| {
+            let until = parse_until_in(&shanghai, text, Timestamp::UNIX_EPOCH);
+            assert_eq!(parse_moment(&shanghai, &to_ascii(text)), until, "{text}");
+            until
+        };
+
+        for text in [
+            "2027/01/01",
+            "2027-1-1",
+            "2027年1月1日",
+            "2027年1月1日0:00",
+            "２０２７－０１－０１　００：００",
+            "2027-01-01 00",
+            "2027-01-01 00:00:00.000 +8:00",
+            "2027-01-01 00:00 +0800",
+            "2027-01-01 00:00 UTC+8",
+            "2026-12-31 16:00 UTC",
+            "2026-12-31 16:00 utc",
+            "2027-01-01 00:00 GMT+8",
+            "2026-12-31 11:00-05",
+            "20261231T160000Z",
+            "2027-01-01T00:00+08:00[Asia/Shanghai]",
+        ] {
+            assert_eq!(parse(text), Some(new_year), "{text}");
+        }
+        for text in [
+            "2027-01-01 08-00",
+            "2027-01-01T08-30-00",
+            "01/02/2027",
+            "27-01-02",
+            "2027-02-30",
+            "2027-01-01 8 pm",
+        ] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
     fn until_resolves_to_the_next_matching_local_time() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         // It is 23:00 local time, in the night in which the clocks go forward from UTC+1 to UTC+2.
@@ -132,6 +219,7 @@ mod tests {
         assert_eq!(until("23:30").as_deref(), Some("2027-03-27T22:30:00Z"));
         assert_eq!(until("6:00").as_deref(), Some("2027-03-28T04:00:00Z"));
         assert_eq!(until("2027-03-29 6:00").as_deref(), Some("2027-03-29T04:00:00Z"));
+        assert_eq!(until("6:00 +0800").as_deref(), Some("2027-03-28T22:00:00Z"));
         assert_eq!(until("4h").as_deref(), Some("2027-03-28T02:00:00Z"));
     }
 
