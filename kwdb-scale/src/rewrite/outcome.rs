@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::comparison::rewrite::RISKS;
 use serde::Serialize;
 
 const KEYS_SHOWN: usize = 10;
@@ -99,11 +100,7 @@ pub enum RewriteProgress {
 
 impl Rewritten {
     /// What a person must know before a rewrite. The wording may change.
-    pub const RISKS: &str = "\
-        Rows whose DELETE a replica has lost come back. Where one replica lacks a row and the others disagree on \
-        it, either value can win. So stop the clients that delete or correct rows, and alter no table.\n\
-        If a primary tag contains a zero byte, its rows are copied to another device. That cannot be detected.\n\
-        Meanwhile, clients read random replicas, and so can miss rows. Streams do not capture the written rows.";
+    pub const RISKS: &str = RISKS;
 
     /// Returns `true` if every table is equal, no row was left out, and the setting is restored.
     pub fn is_complete(&self) -> bool {

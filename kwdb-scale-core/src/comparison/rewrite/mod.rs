@@ -29,14 +29,25 @@ const FIRST_RELEASE: Version = Version::new(3, 1, 0);
 /// A rate of requests, above which a range lets any replica answer.
 pub const ANY_REPLICA: &str = "0.000001";
 
+/// One paragraph on each line. A test keeps the manual's copy equal.
+pub const RISKS: &str = "\
+    A rewrite gives all replicas every row that any replica shows. So the false rows of a damaged replica spread too, \
+    and the counts agree afterwards. If a node was restored from a copy of a running store, remove that node instead.\n\
+    For tables that matter, first stop each member in turn, and copy its store. Never start such a copy where it can \
+    reach the cluster. An export reads only one replica, so it is only a record to compare with.\n\
+    Deleted rows can come back, if a replica has lost their DELETE, or if a client deletes them during the rewrite. \
+    Where one replica lacks a row and the others disagree on it, either value can win. So stop the clients that delete \
+    or correct rows, and alter no table meanwhile.\n\
+    If a primary tag contains a zero byte, its rows are copied to another device. That cannot be detected.\n\
+    During the rewrite, clients read random replicas, and so can miss rows. Streams do not capture the written rows.";
+
 pub type Window = (Bound<Timestamp>, Bound<Timestamp>);
 
 /// The statements that give every replica of some tables each row that any replica has. `Display` prints them
 /// with their risks, as SQL. Its alternate form, `{:#}`, adds the further steps as comments.
 ///
-/// `Cluster::rewrite_rows` of `kwdb-scale` runs them. **Let a person decide on that.** They can bring back rows
-/// whose `DELETE` a replica has lost. Where one replica lacks a row and the others disagree on it, either value
-/// can win.
+/// `Cluster::rewrite_rows` of `kwdb-scale` runs them. **Let a person decide on that,** who has read
+/// `Rewritten::RISKS`.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Rewrite {
@@ -118,9 +129,11 @@ impl fmt::Display for Rewrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
             "-- These statements are one round of many. kwscale rewrite-rows runs them all.\n\
-             -- They can bring back rows whose DELETE was lost. Where one replica lacks a row and the others\n\
-             -- disagree on it, either value can win. They leave out rows with NaN, infinity or -0.",
+             -- They leave out rows with NaN, infinity or -0.",
         )?;
+        for risk in RISKS.lines() {
+            write!(f, "\n-- {risk}")?;
+        }
         for (table, why) in &self.why_left_out {
             write!(f, "\n-- {table} has no statement, because {why}.")?;
         }

@@ -75,7 +75,7 @@ async fn statements_quote_each_affected_table_and_name_their_risks() {
         ]
     );
     assert_eq!(rewrite.left_out, ["plant.two lines"]);
-    assert!(rewrite.to_string().contains("bring back rows whose DELETE was lost"), "{rewrite}");
+    assert!(kwdb_scale::Rewritten::RISKS.lines().all(|risk| rewrite.to_string().contains(risk)), "{rewrite}");
 }
 
 #[tokio::test(start_paused = true)]
