@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 
+use jiff::Timestamp;
 use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::comparison::rewrite::RISKS;
 use serde::Serialize;
 
-const KEYS_SHOWN: usize = 10;
+const LINES_SHOWN: usize = 10;
 
 /// The result of [`Cluster::rewrite_rows`](crate::Cluster::rewrite_rows). `Display` prints it for a person, and
-/// its alternate form, `{:#}`, lists every row that was left out.
+/// its alternate form, `{:#}`, lists every span, and every row that was left out.
 #[derive(Clone, Debug, Default, Serialize)]
 #[must_use = "a replica may still be short, or a setting may still be on"]
 #[non_exhaustive]
@@ -47,6 +49,9 @@ pub struct RewrittenTable {
     pub rounds: usize,
     /// The number of rows that were written, without those of a statement that has failed or was cut short.
     pub rows_written: u64,
+    /// The spans of time in which rows were written, in order. Check the values there. A span is also listed if its
+    /// statement has failed or was cut short, because that may have written rows.
+    pub spans: Vec<Range<Timestamp>>,
     /// The missing rows that could not be written exactly, such as one with negative infinity. Each is given by
     /// its timestamp and its primary tags, as SQL. Send them again from their source.
     pub left_out: BTreeSet<String>,
@@ -132,29 +137,54 @@ impl fmt::Display for Rewritten {
     }
 }
 
+impl RewrittenTable {
+    pub(super) fn add_span(&mut self, new: Range<Timestamp>) {
+        let touching = self.spans.extract_if(.., |span| span.start <= new.end && new.start <= span.end);
+        let joined = touching.fold(new.clone(), |all, span| all.start.min(span.start)..all.end.max(span.end));
+
+        self.spans.push(joined);
+        self.spans.sort_by_key(|span| span.start);
+    }
+}
+
 impl fmt::Display for RewrittenTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { table, outcome, rounds, rows_written, left_out } = self;
+        let Self { table, outcome, rounds, rows_written, spans, left_out } = self;
         let noun = if *rounds == 1 { "round" } else { "rounds" };
         write!(f, "{table}: {rows_written} rows written in {rounds} {noun}; {outcome}")?;
-        if left_out.is_empty() {
-            return Ok(());
-        }
 
-        write!(
-            f,
-            "\n  {} rows cannot be written exactly, so send them again from their source:",
+        let time = |at: Timestamp| at.strftime("%Y-%m-%d %H:%M:%S%.f");
+        let spans =
+            spans.iter().map(|span| format!("from {} until {} UTC", time(span.start), time(span.end)));
+        write_list(f, "check the values in these spans of time, in which rows were written", spans)?;
+
+        let title = format!(
+            "{} rows cannot be written exactly, so send them again from their source",
             left_out.len()
-        )?;
-        let shown = if f.alternate() { left_out.len() } else { KEYS_SHOWN };
-        for key in left_out.iter().take(shown) {
-            write!(f, "\n    {key}")?;
-        }
-        if left_out.len() > shown {
-            write!(f, "\n    and {} more", left_out.len() - shown)?;
-        }
-        Ok(())
+        );
+        write_list(f, &title, left_out.iter())
     }
+}
+
+fn write_list(
+    f: &mut fmt::Formatter<'_>,
+    title: &str,
+    lines: impl ExactSizeIterator<Item: fmt::Display>,
+) -> fmt::Result {
+    let count = lines.len();
+    if count == 0 {
+        return Ok(());
+    }
+
+    write!(f, "\n  {title}:")?;
+    let shown = if f.alternate() { count } else { LINES_SHOWN };
+    for line in lines.take(shown) {
+        write!(f, "\n    {line}")?;
+    }
+    if count > shown {
+        write!(f, "\n    and {} more", count - shown)?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for RewriteOutcome {

@@ -163,7 +163,14 @@ impl Rounds {
 impl Tally {
     fn new(table: String) -> Self {
         let outcome = RewriteOutcome::Unfinished;
-        let result = RewrittenTable { table, outcome, rounds: 0, rows_written: 0, left_out: BTreeSet::new() };
+        let result = RewrittenTable {
+            table,
+            outcome,
+            rounds: 0,
+            rows_written: 0,
+            spans: Vec::new(),
+            left_out: BTreeSet::new(),
+        };
         Self { result, errors: 0, finds_nothing: false }
     }
 

@@ -1,5 +1,7 @@
 //! Runs the statements of one table.
 
+use std::ops::{Bound, Range};
+
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::comparison::rewrite::{Obstacle, Periods, Table, Window};
 use kwdb_scale_core::comparison::series_ranges;
@@ -91,6 +93,22 @@ impl Statements<'_> {
         window: Window,
         result: &mut RewrittenTable,
     ) -> Result<(), Setback> {
+        // The future may be dropped while a statement writes, so the span is listed first.
+        let (spans, rows_written) = (result.spans.clone(), result.rows_written);
+        result.add_span(span_of(window));
+
+        self.write_missing_rows(window, result).await?;
+        if result.rows_written == rows_written {
+            result.spans = spans;
+        }
+        Ok(())
+    }
+
+    async fn write_missing_rows(
+        &mut self,
+        window: Window,
+        result: &mut RewrittenTable,
+    ) -> Result<(), Setback> {
         let table = self.target.table.within(window);
         result.rows_written += self.write(Write::MissingRows(&table)).await??;
 
@@ -139,6 +157,21 @@ impl Statements<'_> {
 
 pub(super) fn ranges_of(observation: &Observation, table: u64) -> impl Iterator<Item = &RangeRow> {
     series_ranges(observation).filter(move |range| range.table_id == Some(table))
+}
+
+fn span_of((start, end): Window) -> Range<Timestamp> {
+    let just_after = |at: Timestamp| at.saturating_add(SignedDuration::from_nanos(1)).unwrap_or(at);
+    let start = match start {
+        Bound::Included(at) => at,
+        Bound::Excluded(at) => just_after(at),
+        Bound::Unbounded => Timestamp::MIN,
+    };
+    let end = match end {
+        Bound::Included(at) => just_after(at),
+        Bound::Excluded(at) => at,
+        Bound::Unbounded => Timestamp::MAX,
+    };
+    start..end
 }
 
 fn parse_count(row: &[Option<String>]) -> Option<(Timestamp, u64)> {

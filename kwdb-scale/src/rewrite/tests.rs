@@ -439,3 +439,36 @@ async fn hour_with_millions_of_rows_is_narrowed_to_its_minutes() {
     assert!(plant.compare_and_rewrite().await.is_complete());
     assert!(plant.script().inserts.iter().all(|sql| sql.contains("00:17:00") && sql.contains("00:18:00")));
 }
+
+fn hours_that_vary(_: i64, read: usize) -> TextRows {
+    let count = (5 + read % 2).to_string();
+    let hour = |hour, count: &str| row([Some(&format!("2026-01-01 {hour}:00:00+00:00")), Some(count)]);
+    vec![
+        hour("03", &count),
+        hour("04", &count),
+        hour("05", "5"),
+        hour("06", &count),
+        hour("07", "5"),
+        hour("08", &count),
+    ]
+}
+
+#[tokio::test(start_paused = true)]
+async fn result_lists_the_spans_that_have_got_rows_or_may_have() {
+    let at = |hour| format!("2026-01-01T{hour}:00:00Z").parse::<jiff::Timestamp>().unwrap();
+
+    // Each statement restores one of the two simulated ranges, so the one for 08:00 writes nothing.
+    for (plant, spans) in [
+        (Plant::new(), &[at("03")..at("05"), at("06")..at("07")][..]),
+        (Plant::with_fault(Call::Insert, Fault::Fails), std::slice::from_ref(&(at("03")..at("05")))),
+    ] {
+        plant.script().counts = Some(hours_that_vary);
+
+        let rewritten = plant.compare_and_rewrite().await;
+
+        assert_eq!(rewritten.tables[0].spans, spans, "{rewritten}");
+        assert!(rewritten.to_string().contains("from 2026-01-01 03:00:00 until 2026-01-01 05:00:00 UTC"));
+        let json = serde_json::to_value(&rewritten.tables[0]).unwrap();
+        assert_eq!(json["spans"][0]["end"], "2026-01-01T05:00:00Z");
+    }
+}
