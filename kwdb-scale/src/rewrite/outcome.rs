@@ -52,6 +52,10 @@ pub struct RewrittenTable {
     /// The spans of time in which rows were written, in order. Check the values there. A span is also listed if its
     /// statement has failed or was cut short, because that may have written rows.
     pub spans: Vec<Range<Timestamp>>,
+    /// The hours that differ, but that no statement can name, such as one before the year 1. They are given as KWDB
+    /// prints them, and were not rewritten.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unnamed_hours: BTreeSet<String>,
     /// The missing rows that could not be written exactly, such as one with negative infinity. Each is given by
     /// its timestamp and its primary tags, as SQL. Send them again from their source.
     pub left_out: BTreeSet<String>,
@@ -149,7 +153,7 @@ impl RewrittenTable {
 
 impl fmt::Display for RewrittenTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { table, outcome, rounds, rows_written, spans, left_out } = self;
+        let Self { table, outcome, rounds, rows_written, spans, unnamed_hours, left_out } = self;
         let noun = if *rounds == 1 { "round" } else { "rounds" };
         write!(f, "{table}: {rows_written} rows written in {rounds} {noun}; {outcome}")?;
 
@@ -157,6 +161,10 @@ impl fmt::Display for RewrittenTable {
         let spans =
             spans.iter().map(|span| format!("from {} until {} UTC", time(span.start), time(span.end)));
         write_list(f, "check the values in these spans of time, in which rows were written", spans)?;
+
+        let title =
+            "these hours differ, but no statement can name them, so send their rows again from their source";
+        write_list(f, title, unnamed_hours.iter())?;
 
         let title = format!(
             "{} rows cannot be written exactly, so send them again from their source",

@@ -169,6 +169,7 @@ impl Tally {
             rounds: 0,
             rows_written: 0,
             spans: Vec::new(),
+            unnamed_hours: BTreeSet::new(),
             left_out: BTreeSet::new(),
         };
         Self { result, errors: 0, finds_nothing: false }
@@ -191,10 +192,10 @@ impl Tally {
     ) -> Result<(), Setback> {
         let result = &mut self.result;
         let _ = progress.send(RewriteProgress::Searching(result.table.clone()));
-        let mut slices = statements.find_slices(window).await?;
+        let mut slices = statements.find_slices(window, result).await?;
         // One search can miss a gap by chance.
         if slices.is_empty() {
-            slices = statements.find_slices(window).await?;
+            slices = statements.find_slices(window, result).await?;
         }
         self.finds_nothing = slices.is_empty();
         if self.finds_nothing {
@@ -221,7 +222,8 @@ impl Tally {
     }
 
     fn note_comparison(&mut self, outcome: RewriteOutcome, window: Window) {
-        let has_searched_all = window == (Bound::Unbounded, Bound::Unbounded);
+        let has_searched_all =
+            window == (Bound::Unbounded, Bound::Unbounded) && self.result.unnamed_hours.is_empty();
 
         self.result.outcome = match outcome {
             RewriteOutcome::Equal => outcome,

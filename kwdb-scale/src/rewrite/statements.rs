@@ -55,12 +55,18 @@ pub(super) struct Statements<'a> {
 }
 
 impl Statements<'_> {
-    pub(super) async fn find_slices(&mut self, window: Window) -> Result<Vec<Window>, Setback> {
+    pub(super) async fn find_slices(
+        &mut self,
+        window: Window,
+        result: &mut RewrittenTable,
+    ) -> Result<Vec<Window>, Setback> {
         let mut slices = Vec::new();
         let mut too_large = vec![window];
         for length in LENGTHS {
             for window in std::mem::take(&mut too_large) {
-                for slice in self.count_periods(window, length).await?.differing(length, window) {
+                let periods = self.count_periods(window, length).await?;
+                result.unnamed_hours.extend(periods.differing_unnamed().map(str::to_owned));
+                for slice in periods.differing(length, window) {
                     let list = if slice.is_too_large() { &mut too_large } else { &mut slices };
                     list.push(slice.window);
                 }
@@ -80,8 +86,7 @@ impl Statements<'_> {
             let mut periods = Periods::default();
             for _ in 0..reads {
                 let rows = self.session.read(Read::CountsByPeriod(&table, length)).await?;
-                let counts: Option<Vec<_>> = rows.iter().map(|row| parse_count(row)).collect();
-                periods.add_read(counts.ok_or_else(malformed)?);
+                add_read(&mut periods, &rows).ok_or_else(malformed)?;
             }
             Ok(periods)
         };
@@ -174,9 +179,20 @@ fn span_of((start, end): Window) -> Range<Timestamp> {
     start..end
 }
 
-fn parse_count(row: &[Option<String>]) -> Option<(Timestamp, u64)> {
-    let [Some(start), Some(count)] = row else { return None };
-    Some((start.parse().ok()?, count.parse().ok()?))
+fn add_read(periods: &mut Periods, rows: &TextRows) -> Option<()> {
+    let mut counts = Vec::new();
+    for row in rows {
+        let [Some(start), Some(count)] = row.as_slice() else { return None };
+        let count = count.parse().ok()?;
+
+        // The unset time of Go and .NET can lie before the year 1 in UTC. KWDB then prints it with `BC`.
+        match start.parse() {
+            Ok(start) => counts.push((start, count)),
+            Err(_) => periods.add_unnamed(start, count),
+        }
+    }
+    periods.add_read(counts);
+    Some(())
 }
 
 fn malformed() -> PortError {

@@ -472,3 +472,28 @@ async fn result_lists_the_spans_that_have_got_rows_or_may_have() {
         assert_eq!(json["spans"][0]["end"], "2026-01-01T05:00:00Z");
     }
 }
+
+const BEFORE_THE_YEAR_1: Option<&str> = Some("0001-12-31 15:00:00+00:00 BC");
+
+#[tokio::test(start_paused = true)]
+async fn hour_before_the_year_1_keeps_no_other_from_being_cured() {
+    let plant = Plant::new();
+    plant.script().counts = Some(|seconds, read| {
+        [vec![row([BEFORE_THE_YEAR_1, Some("1")])], hours_that_vary(seconds, read)].concat()
+    });
+
+    let rewritten = plant.compare_and_rewrite().await;
+
+    assert!(rewritten.is_complete() && rewritten.tables[0].unnamed_hours.is_empty(), "{rewritten}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn hour_before_the_year_1_is_reported_if_it_differs() {
+    let plant = Plant::new();
+    plant.script().counts = Some(|_, read| vec![row([BEFORE_THE_YEAR_1, Some("1")]); read % 2]);
+
+    let rewritten = plant.compare_and_rewrite().await;
+
+    assert_eq!(outcomes(&rewritten), vec![RewriteOutcome::Short; 2]);
+    assert!(rewritten.to_string().contains(BEFORE_THE_YEAR_1.unwrap()), "{rewritten}");
+}

@@ -16,6 +16,8 @@ const MOST_ROWS: u64 = 1_000_000;
 pub struct Periods {
     reads: usize,
     counts: BTreeMap<Timestamp, Vec<u64>>,
+    /// The periods whose start is no timestamp for us, such as one before the year 1, by the server's text.
+    unnamed: BTreeMap<String, Vec<u64>>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -39,13 +41,26 @@ impl Periods {
         }
     }
 
+    /// Adds to the last read.
+    pub fn add_unnamed(&mut self, start: &str, count: u64) {
+        self.unnamed.entry(start.to_owned()).or_default().push(count);
+    }
+
+    pub fn differing_unnamed(&self) -> impl Iterator<Item = &str> {
+        self.unnamed.iter().filter(|(_, counts)| self.has_varied(counts)).map(|(start, _)| start.as_str())
+    }
+
+    fn has_varied(&self, counts: &[u64]) -> bool {
+        counts.len() != self.reads || counts.iter().min() != counts.iter().max()
+    }
+
     /// Returns the periods whose count has varied, or that a read has lacked. Neighbours share a slice.
     pub fn differing(&self, length: SignedDuration, within: Window) -> Vec<Slice> {
         let mut slices = Vec::new();
         let mut open: Option<Slice> = None;
         for (start, counts) in &self.counts {
             let rows = counts.iter().copied().max().unwrap_or_default();
-            if counts.len() == self.reads && counts.iter().all(|count| *count == rows) {
+            if !self.has_varied(counts) {
                 slices.extend(open.take());
                 continue;
             }
