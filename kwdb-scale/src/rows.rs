@@ -6,7 +6,7 @@ use std::ops::RangeBounds;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::comparison::rewrite::Window;
+use kwdb_scale_core::comparison::rewrite::{Window, setting};
 use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
@@ -37,6 +37,9 @@ pub struct RowStatus {
     pub rewrite: Option<Rewrite>,
     /// The other findings of the comparison, such as a suspicion that could not be settled, or a crash.
     pub warnings: Vec<Finding>,
+    /// The statement that switches the setting of a rewrite off, if that was on. `warnings` then has a finding too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unrestored: Option<String>,
     #[serde(skip)]
     pub(crate) seen: Seen,
 }
@@ -141,7 +144,9 @@ impl Cluster {
             let mut details = Details::default();
             details.rows = Some(comparison.clone());
             let mut warnings = check_configuration(&observation, &details, &self.empty_request());
-            warnings.retain(|finding| CHECKS.contains(&finding.check.as_str()));
+            let unrestored = setting::is_on(&observation).then(setting::reset_statement);
+            let is_of_setting = |finding: &Finding| unrestored.is_some() && finding.check == "follower-reads";
+            warnings.retain(|finding| CHECKS.contains(&finding.check.as_str()) || is_of_setting(finding));
             let finding = warnings.extract_if(.., |finding| finding.check == CHECK).next();
 
             let mut columns = BTreeMap::new();
@@ -150,7 +155,7 @@ impl Cluster {
             }
             let rewrite = Rewrite::of(&observation, &comparison, &columns, window);
             let seen = Seen::new(&observation, &comparison, window);
-            Ok(RowStatus { comparison, finding, rewrite, warnings, seen })
+            Ok(RowStatus { comparison, finding, rewrite, warnings, unrestored, seen })
         })
     }
 

@@ -32,7 +32,8 @@ pub struct Rewritten {
     /// | `count-crashed`, `cluster-readable` | A count has crashed a member, or the cluster does not answer |
     /// | `rewrite-stopped` | The handle was closed |
     pub stopped_by: Option<Finding>,
-    /// The statement that a person must run, because the setting for random replicas could not be restored.
+    /// The statement that a person must run, because the setting for random replicas is still on. Either it could
+    /// not be restored, or another rewrite has set it, which was killed or still runs.
     pub unrestored: Option<String>,
 }
 
@@ -134,7 +135,7 @@ impl fmt::Display for Rewritten {
         if let Some(statement) = &self.unrestored {
             write!(
                 f,
-                "\na setting could not be restored, so clients may still read random replicas; run:\n{statement}"
+                "\nthe setting of a rewrite is still on, so clients read random replicas; once no rewrite runs, run:\n{statement}"
             )?;
         }
         Ok(())

@@ -74,7 +74,7 @@ impl Rounds {
         if let Some(statement) = &unrestored {
             tracing::warn!(
                 cluster = self.watch.cluster.label(),
-                "a rewrite has left its setting on; run: {statement}"
+                "a rewrite has left its setting on; once none runs, run: {statement}"
             );
         }
 

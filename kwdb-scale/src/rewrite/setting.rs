@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kwdb_scale_core::comparison::rewrite::setting::{is_on, is_ours, reset_statement, value_in};
 use kwdb_scale_core::comparison::rewrite::{ANY_REPLICA, Obstacle};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::FOLLOWER_READS;
@@ -23,6 +24,8 @@ pub(super) struct RandomReplicas {
     members: Vec<Address>,
     /// The value to restore, while ours may be set. Zero is the default.
     earlier: Option<f64>,
+    /// Another rewrite has set our value, and this one has not taken it over.
+    is_left_on: bool,
     /// A cancelled `SET` could arrive after its `RESET`, so it runs in a task.
     switching: Option<JoinHandle<Result<(), PortError>>>,
 }
@@ -36,6 +39,7 @@ impl RandomReplicas {
             gateway: observation.gateway.clone(),
             members: members.filter(|address| **address != observation.gateway).cloned().collect(),
             earlier: None,
+            is_left_on: is_on(observation),
             switching: None,
         }
     }
@@ -44,6 +48,7 @@ impl RandomReplicas {
         let value = value_in(now).ok_or_else(|| obstacle("is unknown"))?;
         // Our own value was left by a rewrite that was killed.
         self.earlier = Some(if is_ours(value) { 0.0 } else { value });
+        self.is_left_on = false;
 
         let settings = self.settings.clone();
         let gateway = self.gateway.clone();
@@ -92,28 +97,20 @@ impl RandomReplicas {
     }
 
     pub(super) fn statement_owed(&self) -> Option<String> {
-        Some(match self.earlier? {
-            0.0 => format!("RESET CLUSTER SETTING {FOLLOWER_READS};"),
-            earlier => format!("SET CLUSTER SETTING {FOLLOWER_READS} = {earlier};"),
-        })
+        match self.earlier {
+            None => self.is_left_on.then(reset_statement),
+            Some(0.0) => Some(reset_statement()),
+            Some(earlier) => Some(format!("SET CLUSTER SETTING {FOLLOWER_READS} = {earlier};")),
+        }
     }
 }
 
 /// Without the setting, a round finds nothing, and the stored counts would get the blame.
 pub(super) fn must_be_on(now: &Observation) -> Result<(), Obstacle> {
-    if value_in(now).is_some_and(is_ours) {
+    if is_on(now) {
         return Ok(());
     }
     Err(obstacle("was changed by somebody else, perhaps by another rewrite"))
-}
-
-fn value_in(observation: &Observation) -> Option<f64> {
-    observation.setting(FOLLOWER_READS).known().copied().flatten()?.parse().ok()
-}
-
-/// KWDB prints our value as `1E-06`.
-fn is_ours(value: f64) -> bool {
-    ANY_REPLICA.parse() == Ok(value)
 }
 
 async fn in_time(call: impl Future<Output = Result<(), PortError>>) -> Result<(), PortError> {

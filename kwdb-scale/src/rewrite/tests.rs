@@ -497,3 +497,21 @@ async fn hour_before_the_year_1_is_reported_if_it_differs() {
     assert_eq!(outcomes(&rewritten), vec![RewriteOutcome::Short; 2]);
     assert!(rewritten.to_string().contains(BEFORE_THE_YEAR_1.unwrap()), "{rewritten}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn setting_of_a_killed_rewrite_is_named_even_if_no_replica_is_short() {
+    for (value, is_named) in [("0.000001", true), ("500", false)] {
+        let plant = Plant::new();
+        let (cluster, earlier) = plant.compare().await;
+        assert!(plant.rewrite(&cluster, &earlier).await.unwrap().is_complete());
+        plant.set_by_hand(FOLLOWER_READS, value);
+
+        let (cluster, seen) = plant.compare().await;
+        assert_eq!(seen.warnings.iter().any(|finding| finding.to_string().contains("RESET")), is_named);
+        for seen in [&earlier, &seen] {
+            let rewritten = plant.rewrite(&cluster, seen).await.unwrap();
+            assert_eq!((rewritten.unrestored.is_some(), rewritten.is_complete()), (is_named, !is_named));
+        }
+        assert!(plant.stored_setting().is_some());
+    }
+}

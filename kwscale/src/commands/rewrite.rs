@@ -39,8 +39,10 @@ pub(crate) async fn rewrite_rows(
         ui.say(warning);
     }
     if seen.tables_to_rewrite().next().is_none() {
-        print(ui, &seen, &Rewritten::default())?;
-        return Ok(rows::exit_of(&seen));
+        let mut nothing = Rewritten::default();
+        nothing.unrestored.clone_from(&seen.unrestored);
+        print(ui, &seen, &nothing)?;
+        return Ok(if seen.unrestored.is_some() { Exit::NeedsPerson } else { rows::exit_of(&seen) });
     }
 
     cluster.may_rewrite_rows(&seen).await?;
@@ -120,9 +122,6 @@ fn print(ui: &Ui, seen: &RowStatus, rewritten: &Rewritten) -> Result<(), Failure
             "stopped_by": stopped_by,
             "unrestored": unrestored,
         }))?;
-        if let Some(statement) = unrestored {
-            ui.say(format_args!("a setting could not be restored; run:\n{statement}"));
-        }
     } else if tables.is_empty() && !seen.are_other_tables_equal() {
         ui.print("nothing was written, but a replica may be short; see that status shows all members up, and try again");
     } else if tables.is_empty() {
@@ -130,6 +129,11 @@ fn print(ui: &Ui, seen: &RowStatus, rewritten: &Rewritten) -> Result<(), Failure
     } else {
         // The keys of rows that were left out take a whole run to find again, so all are printed.
         ui.print(format_args!("{rewritten:#}"));
+        return Ok(());
+    }
+
+    if let Some(statement) = unrestored {
+        ui.say(format_args!("the setting of a rewrite is still on; once no rewrite runs, run:\n{statement}"));
     }
     Ok(())
 }

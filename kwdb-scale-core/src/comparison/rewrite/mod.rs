@@ -4,6 +4,7 @@
 //! find the rows that one replica has and another lacks. Its insert reaches all replicas.
 
 mod obstacles;
+pub mod setting;
 mod slices;
 mod table;
 
@@ -107,7 +108,7 @@ impl Rewrite {
 
         let mut statements = vec![format!("SET CLUSTER SETTING {FOLLOWER_READS} = {ANY_REPLICA};")];
         statements.extend(BTreeSet::from_iter(tables.iter().map(Table::insert_missing_rows)));
-        statements.push(format!("RESET CLUSTER SETTING {FOLLOWER_READS};"));
+        statements.push(setting::reset_statement());
         Some(Self {
             statements,
             left_out: why_left_out.keys().cloned().collect(),
