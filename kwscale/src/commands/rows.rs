@@ -1,5 +1,6 @@
 //! `status --rows`: compares the rows of all time-series replicas.
 
+use std::io::IsTerminal as _;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
@@ -61,8 +62,9 @@ pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
     // A statement must not be wrapped, and a table can be called `node 2`.
     match &rows.rewrite {
         Some(rewrite) if ui.verbose => ui.print(format_args!("\n{rewrite:#}")),
-        Some(rewrite) => ui.print(format_args!("\n{rewrite}")),
-        None => {}
+        // They lack the safeguards of `rewrite-rows`, so a person should not paste them. Scripts read them from a pipe.
+        Some(rewrite) if !std::io::stdout().is_terminal() => ui.print(format_args!("\n{rewrite}")),
+        _ => {}
     }
 }
 

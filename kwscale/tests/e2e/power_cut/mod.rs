@@ -34,6 +34,7 @@ pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
         .kwscale(&["plan", "scale-out", "n4", "--wait-healthy", "2m"])
         .exit(REFUSED)
         .says(&["kwscale rewrite-rows"]);
+    assert_terminal_gets_no_statement(case, &site.lab);
 
     let mut rows = site.read_any_replica(synced);
     if case.real.is_some() {
@@ -136,6 +137,15 @@ pub(crate) fn false_stored_counts_are_corrected(case: &Case) {
 
     assert_eq!(compare_replicas(&site.lab).exit, ALL_EQUAL);
     site.assert_every_replica_has(&rows);
+}
+
+fn assert_terminal_gets_no_statement(case: &Case, lab: &TestLab<'_>) {
+    let compare = format!("kwscale status --rows --cluster {}", lab.cluster_file());
+
+    let on_terminal = case.paste_and_confirm(&lab.path(""), &compare).says(&["rewrite-rows"]);
+
+    assert!(!on_terminal.stdout.contains("INSERT INTO"), "{on_terminal}");
+    case.paste(&compare).says(&["INSERT INTO"]);
 }
 
 fn block_with(words: &str) -> &'static str {
