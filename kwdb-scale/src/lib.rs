@@ -188,8 +188,11 @@
 //!
 //! # Plug in a transport
 //!
-//! The library reaches the cluster, the hosts and the journals only through traits, which it calls
-//! [*ports*](crate::core::ports). To run commands on hosts in another way than over SSH, implement
+//! The library reaches the cluster, the hosts and the journals through traits, which it calls
+//! [*ports*](crate::core::ports). Only [`Cluster::rewrite_rows`] also opens an SQL session of its own.
+//!
+//! If no host uses SSH, leave out the feature `ssh`, which saves a third of the crates that you compile. To run
+//! commands on hosts in another way, implement
 //! [`HostTransport`](crate::core::ports::HostTransport), and describe those hosts with [`HostSpec::custom`]:
 //!
 //! ```

@@ -59,8 +59,11 @@ impl Cluster {
         self.prepare_and_rewrite(seen, &mut on_progress).await
     }
 
-    /// Fails if [`rewrite_rows`](Self::rewrite_rows) would be refused, so that nobody is asked in vain.
-    #[doc(hidden)]
+    /// Tests whether [`rewrite_rows`](Self::rewrite_rows) could begin now, and changes nothing. Call it before you ask
+    /// a person, because time-series balancing is on by default, and that refuses a rewrite.
+    ///
+    /// # Errors
+    /// Returns the error with which `rewrite_rows` would fail.
     pub async fn may_rewrite_rows(&self, seen: &RowStatus) -> Result<(), Error> {
         self.prepare_rewrite(seen).await.map(drop)
     }

@@ -50,7 +50,9 @@ impl Cluster {
 
     /// Like [`safe_to_wipe`](Self::safe_to_wipe), and reports the progress of its comparison as
     /// [`compare_rows`](Self::compare_rows) does.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// See [`safe_to_wipe`](Self::safe_to_wipe).
     pub async fn safe_to_wipe_with_progress<N: Into<NodeRef>>(
         &self,
         nodes: impl IntoIterator<Item = N>,
