@@ -340,7 +340,7 @@ impl Adviser {
                     if self.is_single_replica { "" } else { "run status --rows once it is up, and " };
                 format!(
                     "{}; a power cut can damage its time-series files, so {compare}if it crashes again, read \
-                     logs/TsEngine.log in its store, and \"After a power cut\" in docs/failures.md",
+                     logs/TsEngine.log in its store, and \"A node exits at each start\" in docs/failures.md",
                     diagnosis.cure()
                 )
             }

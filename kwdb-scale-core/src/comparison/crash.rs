@@ -61,7 +61,7 @@ impl Crash {
         } else {
             "; it has the last live copy of some ranges, so copy the store, and change nothing in it"
         });
-        cure.push_str(" (\"After a power cut\" in docs/failures.md)");
+        cure.push_str(" (\"A node keeps crashing\" in docs/power-cuts.md)");
         cure + "; if it went down for another reason, such as its network, it only needs to be up again"
     }
 

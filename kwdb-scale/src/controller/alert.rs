@@ -362,8 +362,8 @@ impl fmt::Display for Alert {
             ),
             Self::CountCrashed { node, token } => write!(
                 f,
-                "{node} went down while its rows were counted, so no change begins while it is up; follow \"After a \
-                 power cut\" in docs/failures.md, and then have your service release the token {token}"
+                "{node} went down while its rows were counted, so no change begins while it is up; follow \"A node \
+                 keeps crashing\" in docs/power-cuts.md, and then have your service release the token {token}"
             ),
             Self::RepairHeldBack { node, host, crashed, token } => write!(
                 f,

@@ -200,9 +200,9 @@ impl fmt::Display for RewriteOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Equal => "its replicas are equal",
-            Self::Short => "a replica is still short: see \"If a difference remains\" in docs/failures.md",
+            Self::Short => "a replica is still short: see \"If a difference remains\" in docs/power-cuts.md",
             Self::SuspectStoredCounts => {
-                "its replicas differ, but no hour does: see \"False stored counts\" in docs/failures.md"
+                "its replicas differ, but no hour does: see \"False stored counts\" in docs/power-cuts.md"
             }
             Self::NotCompared => "not all of its replicas could be compared: run status --rows",
             Self::Unfinished => "it is unfinished",

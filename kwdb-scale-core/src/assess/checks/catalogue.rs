@@ -745,7 +745,8 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "random-replicas",
-        what: "the same before a change, during which a query could read a replica that is still empty",
+        what: "before a change: that setting is not left on, because a query could then read a new replica that is still \
+               empty",
         source: "a scan chooses among all replicas, learners included (distsql_physical_planner.go)",
         severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
         repair: Same,
@@ -812,8 +813,8 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: Mismatch::CHECK,
-        what: "no other cluster answers a host at the members' addresses; a machine that lacks the host's store and \
-               address is only warned of",
+        what: "no host reaches another cluster at the members' addresses, and each host is the machine of its node. A \
+               machine that has neither the node's store nor its address, as behind NAT, only gets a warning",
         source: "a copied `transport`, a typo in `ssh`, or another site's bastion leads to another machine",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
         repair: Refuses(WrongTarget),

@@ -53,7 +53,7 @@ pub fn find_obstacle(first: &Observation, now: &Observation) -> Option<Obstacle>
         return obstacle(
             "rewrite-supported",
             &why.to_string(),
-            "see \"Cure short replicas\" in docs/failures.md",
+            "see \"Cure short replicas\" in docs/power-cuts.md",
         );
     }
     if may_cache_ranges(now) {

@@ -179,3 +179,13 @@ async fn finding_names_a_retention_only_if_the_table_has_one() {
     assert!(describe(&with_retention.await).await.contains("the retention of plant.meters may be the cause"));
     assert!(!describe(&plant.cluster).await.contains("retention"));
 }
+
+#[test]
+fn manual_quotes_the_risks() {
+    let page = include_str!("../../../../docs/power-cuts.md");
+    let words = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
+
+    for risk in kwdb_scale::Rewritten::RISKS.lines() {
+        assert!(words(page).contains(risk), "{risk}");
+    }
+}

@@ -19,7 +19,7 @@ use self::meters::{DEVICES, PARTITION, SpecialFloats};
 use crate::rows::{ALL_EQUAL, SHORT_REPLICA, compare_replicas, empty_version_files};
 use crate::support::{Case, Gate, Out, REFUSED, TestLab, USAGE};
 
-const PAGE: &str = include_str!("../../../../docs/failures.md");
+const PAGE: &str = include_str!("../../../../docs/power-cuts.md");
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -149,12 +149,11 @@ fn assert_terminal_gets_no_statement(case: &Case, lab: &TestLab<'_>) {
 }
 
 fn block_with(words: &str) -> &'static str {
-    let (_, section) = PAGE.split_once("\n## After a power cut\n").unwrap();
-    let mut blocks = section.split("\n\n").filter(|block| block.lines().all(|line| line.starts_with("    ")));
+    let mut blocks = PAGE.split("\n\n").filter(|block| block.lines().all(|line| line.starts_with("    ")));
     blocks.find(|block| block.contains(words)).unwrap()
 }
 
-/// Runs the block of the manual's section that has `words`, after the reader has adapted its `sql`.
+/// Runs the block of the manual's page that has `words`, after the reader has adapted its `sql`.
 fn follow_manual(case: &Case, lab: &TestLab<'_>, words: &str) -> Out {
     let block = block_with(words);
     let kwbase = lab.kwbase().display().to_string();

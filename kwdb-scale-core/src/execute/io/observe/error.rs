@@ -48,8 +48,8 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
     }
     if has_error(PortErrorKind::Unreachable) {
         summary.push_str(
-            "; if the members run, this machine may be cut off from them; if a node exits at each start after a \
-             power cut, read logs/TsEngine.log in its store, and \"After a power cut\" in docs/failures.md",
+            "; if the members run, this machine may be cut off from them; if a node exits at each start, read \
+             logs/kwbase.log in its store, and \"A node exits at each start\" in docs/failures.md",
         );
     }
     summary
@@ -136,7 +136,7 @@ mod tests {
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
              most of its members see each other, and not for up to a minute after a death or a split: retry, then check \
              the network between the members, their processes and their disks; if the members run, this machine may be cut off from them; \
-             if a node exits at each start after a power cut, read logs/TsEngine.log in its store, and \"After a power cut\" in \
+             if a node exits at each start, read logs/kwbase.log in its store, and \"A node exits at each start\" in \
              docs/failures.md"
         );
     }
