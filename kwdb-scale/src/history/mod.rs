@@ -8,6 +8,7 @@ mod outlook;
 mod past;
 mod read;
 mod revision;
+pub(crate) mod row_evidence;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

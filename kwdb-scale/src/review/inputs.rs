@@ -20,8 +20,8 @@ use kwdb_scale_core::topology::{Address, HostName, NodeClass};
 use super::SharedRows;
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
+use crate::history::row_evidence::add_fuller_copies;
 use crate::history::{FinishedOperations, History, Past};
-use crate::safety::add_fuller_copies;
 
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {

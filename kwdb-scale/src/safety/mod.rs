@@ -21,7 +21,6 @@ use kwdb_scale_core::safety::{Answer as CoreAnswer, Question};
 use kwdb_scale_core::topology::NodeId;
 use serde::Serialize;
 
-pub(crate) use fuller_copies::add_fuller_copies;
 pub use machine::SharedMachine;
 pub use stop::StopRequest;
 
