@@ -166,7 +166,8 @@ pub(crate) fn answer(answer: &Answer, names: &Names) -> String {
 /// its check only if `verbose` is set. If `evidence` is 0, only refusals keep their remedy.
 pub(super) fn render_finding(finding: &Finding, names: &Names, evidence: usize, verbose: bool) -> String {
     let is_plain = finding.severity == Severity::Info && !verbose;
-    let evidence = if is_plain { evidence.min(INFO_EVIDENCE) } else { evidence };
+    // The pairs of a replacement are what a person reviews, so none is left out.
+    let evidence = if is_plain && finding.check != "rounds" { evidence.min(INFO_EVIDENCE) } else { evidence };
 
     let mut finding = finding.clone();
     if evidence == 0 && finding.severity != Severity::Refuse {

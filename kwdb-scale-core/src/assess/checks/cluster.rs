@@ -152,6 +152,16 @@ pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     let all_are_up =
         obs.membership.known().is_some() && obs.of_class(NodeClass::Member).count() == obs.counted_members();
     if all_are_up && remaining_in_first_round.len() < 2 && !cx.leaving.is_empty() {
+        if cx.request.operation.is_one_by_one() {
+            let message = format!(
+                "old members that the first round leaves: {}; two are needed to confirm that a node is empty",
+                remaining_in_first_round.len()
+            );
+            return vec![
+                Problem::new(message).cure("replace fewer nodes in each round, with a smaller --batch"),
+            ];
+        }
+
         let message = format!(
             "members that would remain: {}; two are needed to confirm that a node is empty",
             remaining_in_first_round.len()

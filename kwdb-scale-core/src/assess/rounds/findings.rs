@@ -8,8 +8,7 @@ use super::{Round, rounds};
 use crate::assess::{Change, Check, Context, Finding, Remedy, Severity, When, catalogue};
 use crate::request::{Goal, NodeRef, Request};
 
-const ONLY_BETWEEN: &str =
-    "the end of the change passes this check, so other hosts or a larger --batch may avoid it";
+const ONLY_BETWEEN: &str = "this was found only for a round, and not for the change as a whole";
 
 type Found = (Finding, Vec<Remedy>);
 

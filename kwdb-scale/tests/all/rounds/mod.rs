@@ -114,6 +114,16 @@ async fn constraint_that_leaves_a_table_two_zones_is_warned_of() {
 }
 
 #[tokio::test]
+async fn batch_that_leaves_too_few_old_members_gets_a_cure_that_works() {
+    let site = Site::new(&in_zones("abc"), &in_zones("abc"), None);
+
+    let found = findings(&site, &one_by_one(&[1, 2, 3], &[4, 5, 6], 2), "two-gateways").await;
+
+    assert!(found[0].cure.as_ref().unwrap().contains("a smaller --batch"), "{found:#?}");
+    assert_eq!(findings(&site, &one_by_one(&[1, 2, 3], &[4, 5, 6], 1), "two-gateways").await, []);
+}
+
+#[tokio::test]
 async fn rounds_cost_no_query() {
     let mut queries = Vec::new();
     for batch in [1, 3] {
