@@ -13,7 +13,10 @@ impl Plan {
         lines.extend(self.edit_of_control_host());
         lines.extend(self.cure_of("seeds-left-behind"));
         lines.extend(self.edits_of_join_lists());
-        lines.extend(self.edit_of_host_tables());
+        if let Some(last) = self.edit_of_host_tables() {
+            lines.insert(0, "these edits are left to you, in this order:".to_owned());
+            lines.push(last);
+        }
         lines
     }
 

@@ -191,7 +191,12 @@ pub(super) fn find_leaving_seeds(cx: &Context<'_>) -> Vec<Problem> {
     if seeds.is_empty() {
         return Vec::new();
     }
-    let cure = format!("replace {seeds} in the seeds of [cluster] with the SQL addresses of members");
+
+    let staying = cx.staying.iter().filter_map(|node| node.sql_address.known());
+    let new = cx.change.add.iter().filter_map(|host| cx.request.inventory.hosts.get(host));
+    let members = staying.chain(new.map(|host| host.sql_address.as_ref().unwrap_or(&host.address)));
+    let examples = crate::words::join_with_and(members.take(3).map(ToString::to_string));
+    let cure = format!("replace {seeds} in the seeds of [cluster] with members, such as {examples}");
     vec![Problem::new(format!("once this change is complete, no member answers at seed {seeds}")).cure(cure)]
 }
 

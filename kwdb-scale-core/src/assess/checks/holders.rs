@@ -322,8 +322,8 @@ fn only_copy_problem(cx: &Context<'_>, host: &HostName, key: &Key<'_>) -> Proble
     let how = if cx.staying.is_empty() {
         format!(
             "no member remains, so read ca.key and ca.crt with sudo, and put them into a private directory DIR on \
-             your own machine; add a [[host]] table with a name, transport = \"local\" and certs_dir = \"DIR\", \
-             and make that host {control_host}"
+             your own machine; add a [[host]] table with a name, listen_addr = \"0.0.0.0:26257\", \
+             transport = \"local\" and certs_dir = \"DIR\", and make that host {control_host}"
         )
     } else {
         format!(

@@ -107,6 +107,12 @@ pub(super) fn find_unknown_starts(cx: &Context<'_>) -> Vec<Problem> {
 /// the change.
 fn locate_stale_join_list(cx: &Context<'_>, host: &HostName, after: &[&Address]) -> Option<String> {
     let facts = cx.host_facts(host)?;
+    // deploy.sh writes the address of one member, and only the first new node has none to choose that stays.
+    if facts.script.is_some() && cx.change.add.contains(host) {
+        let is_stale = cx.staying.is_empty() && cx.change.add.first() == Some(host);
+        return is_stale.then(|| locate_join_list(facts));
+    }
+
     let is_new_unit =
         cx.change.add.contains(host) && matches!(facts.machine.as_deref()?.owner, Owner::Systemd { .. });
     let line =

@@ -82,6 +82,19 @@ fn cure_names_members_even_if_all_of_them_leave() {
 }
 
 #[test]
+fn list_that_deploy_sh_writes_gets_advice_if_all_members_leave() {
+    let mut scene = scene_whose_new_unit_joins(&[NEW_HOST]);
+    scene.cluster.host_mut(NEW_HOST).script = super::deploy_script_with(|_| {});
+    let replace = |nodes: u32| Goal::ReplaceOneByOne {
+        nodes: (1..=nodes).map(|node| NodeRef::Id(NodeId(node))).collect(),
+        hosts: vec![host(NEW_HOST), host(EARLIER_HOST)],
+    };
+
+    assert_contains_all(&scene.finding(replace(5), "join-lists").unwrap().to_string(), &["on host h6"]);
+    assert_eq!(scene.finding(replace(2), "join-lists"), None);
+}
+
+#[test]
 fn list_of_a_new_unit_that_goes_stale_gets_advice() {
     let finding = scene_whose_new_unit_joins(&[2]).finding(two_rounds(), "join-lists").unwrap();
 

@@ -37,6 +37,9 @@ pub(crate) fn example_moves_all_members_and_leaves_a_whole_cluster(case: &Case) 
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.start(&["add", "db5", "db6", "db7"]).end(case).exit(0);
     put_members_into_zones(&fleet);
+    fleet
+        .ops(r#"sed -i '/^.cluster.$/a seeds = ["10.77.5.11:26257", "10.77.5.12:26257"]' cluster.toml"#)
+        .exit(0);
 
     paste(&fleet, "# Describe the new machines.");
     paste(&fleet, "# Keep the CA's key.");
