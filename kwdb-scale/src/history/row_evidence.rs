@@ -2,6 +2,7 @@
 
 use kwdb_scale_core::comparison::EXTENT_CHECK;
 use kwdb_scale_core::details::Details;
+use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::topology::NodeClass;
@@ -23,12 +24,17 @@ pub(crate) enum Evidence {
 
 impl Evidence {
     fn of(repair: &Past) -> Self {
-        let plan = &repair.ledger().plan;
+        let Ledger { plan, held, .. } = repair.ledger();
+        let has_counted = plan.findings.iter().any(|finding| finding.check == EXTENT_CHECK);
+        // If KWDB has replaced the replicas before the repair, that has counted nothing, but nobody has ruled a count out.
+        let had_nothing_to_copy =
+            plan.change.add.is_empty() && !held.is_empty() && held.values().all(|count| *count == 0);
+
         if repair.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica) {
             Self::Short
-        } else if plan.findings.iter().all(|finding| finding.check != EXTENT_CHECK) {
+        } else if !has_counted && !had_nothing_to_copy {
             Self::Uncounted
-        } else if !plan.has_only_sampled_rows() {
+        } else if has_counted && !plan.has_only_sampled_rows() {
             Self::AllAgreed
         } else if repair.why() == Some(Why::Running) {
             Self::SampledAndRunning

@@ -3,6 +3,7 @@
 use jiff::SignedDuration;
 use kwdb_scale::{Answer, Cluster, StopRequest};
 use serde::Serialize;
+use serde_json::json;
 
 use super::plan::report_waiting;
 use super::rows::report_progress;
@@ -53,6 +54,10 @@ fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Fai
         let names =
             ui.stdout_size().map(|_| Names::from_observation(answer.observation(), &cluster.inventory()));
         ui.show(screen::answer(answer, &names.unwrap_or_default()));
+        if answer.is_yes() && !answer.untested().is_empty() {
+            let names = answer.untested().iter().filter_map(|test| Some(json!(test).as_str()?.to_owned()));
+            ui.say(format_args!("untested: {}; the lines above say why", Vec::from_iter(names).join(", ")));
+        }
     }
     Ok(if answer.is_yes() { Exit::Done } else { Exit::Refused })
 }

@@ -72,6 +72,18 @@ async fn member_that_dies_before_or_during_the_comparison_makes_a_no_until_it_is
 }
 
 #[tokio::test(start_paused = true)]
+async fn rows_are_compared_after_a_repair_that_had_nothing_left_to_copy() {
+    let plant = Plant::with_members(4).await;
+    plant.world.kill("n3");
+    plant.world.advance(UNTIL_REPLICATED_AGAIN);
+    plant.start(Change::remove(["n3"]).gone()).await.wait().await.unwrap();
+    assert_eq!(ask_about_n3(&plant).await, (true, json!([])));
+
+    plant.lose_rows(NodeId(2));
+    assert_eq!(ask_about_n3(&plant).await, (false, json!([])));
+}
+
+#[tokio::test(start_paused = true)]
 async fn rows_are_untested_if_no_repair_has_counted_them() {
     let plant = plant_without_n3().await;
     let review = plant.cluster.review(ReviewRequest::new(repair()).without_counting()).await.unwrap();
