@@ -17,7 +17,7 @@ use crate::failure::{Exit, Failure};
 use crate::open::open;
 use crate::screen::history::describe_running;
 use crate::screen::operations::Overview;
-use crate::screen::suggested_commands::{self, command, commands};
+use crate::screen::suggested_commands::{self, TypedFlags, command, commands};
 use crate::screen::suggested_options::with_options;
 use crate::screen::{self, Checked, Names, cluster_name};
 use crate::terminal::Ui;
@@ -49,16 +49,25 @@ pub(crate) async fn check(
     }
 
     let (cluster, review) = open_and_review(ui, global, options, change).await?;
-    let suggestions = suggest_commands(global, &cluster, &review, None).await;
+    let flags = typed_flags(options);
+    let suggestions = suggest_commands(global, &cluster, &review, flags).await;
     print_findings(ui, &review, &suggestions)?;
 
     // There is a forecast only if the change is accepted and has something to do.
     if review.forecast.is_some() && !ui.json() {
-        let plan =
-            format!("plan {} -o plan.json", change_line(&review.request.operation, review.request.options));
+        let goal = &review.request.operation;
+        let plan = format!(
+            "plan {}{} -o plan.json",
+            change_line(goal, review.request.options),
+            flags.line_for(goal)
+        );
         ui.say(format_args!("plan it with: {}", command(global, plan)));
     }
     Ok(if review.plan.is_some() { Exit::Done } else { Exit::Refused })
+}
+
+fn typed_flags(options: &RequestOptions) -> TypedFlags<'_> {
+    TypedFlags { output: options.output.as_deref(), skips_row_count: options.skip_row_count }
 }
 
 /// Runs `kwscale plan`. If it makes no plan, it leaves no earlier one in the output file.
@@ -95,7 +104,7 @@ async fn make_plan(
 
     let (cluster, review) = open_and_review(ui, global, options, change).await?;
     let Some(plan) = &review.plan else {
-        let suggestions = suggest_commands(global, &cluster, &review, options.output.as_deref()).await;
+        let suggestions = suggest_commands(global, &cluster, &review, typed_flags(options)).await;
         print_findings(ui, &review, &suggestions)?;
         return Ok(Exit::Refused);
     };
@@ -199,20 +208,19 @@ pub(crate) async fn commands_after_refusal(
     file: &Path,
 ) -> Vec<String> {
     let change = change_of(plan);
+    let flags = TypedFlags { output: Some(file), ..TypedFlags::default() };
     let Ok(review) = cluster.review(suggested_commands::trial(change.clone())).await else {
         return Vec::new();
     };
     if review.plan.is_none() {
-        let cures = suggest_commands(global, cluster, &review, Some(file)).await;
+        let cures = suggest_commands(global, cluster, &review, flags).await;
         if !cures.is_empty() {
             return cures;
         }
     }
 
     // Without a cure, suggest planning the same change again.
-    Vec::from_iter(
-        suggested_commands::plan(global, cluster, change, review.assessment.rows, Some(file)).await,
-    )
+    Vec::from_iter(suggested_commands::plan(global, cluster, change, review.assessment.rows, flags).await)
 }
 
 pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
@@ -359,7 +367,7 @@ async fn suggest_commands(
     global: &Global,
     cluster: &Cluster,
     review: &Review,
-    output: Option<&Path>,
+    flags: TypedFlags<'_>,
 ) -> Vec<String> {
     let Review { request, observation, assessment, .. } = review;
     if review.plan.is_none()
@@ -374,7 +382,7 @@ async fn suggest_commands(
         return overview.actions(past).commands();
     }
 
-    commands(global, cluster, observation, request, assessment, output).await
+    commands(global, cluster, observation, request, assessment, flags).await
 }
 
 /// Prints a `[[host]]` table to paste into `cluster.toml`, for each host that is to join but is missing

@@ -7,7 +7,7 @@ use crate::cli::{Global, RecommissionArgs, names_in};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, prepare_journal_dir};
 use crate::screen::recommissioned::print_result;
-use crate::screen::suggested_commands::{command_in, plan};
+use crate::screen::suggested_commands::{TypedFlags, command_in, plan};
 use crate::terminal::Ui;
 
 pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionArgs) -> Result<Exit, Failure> {
@@ -51,7 +51,7 @@ async fn explain_refusal(global: &Global, cluster: &Cluster, refusal: Error) -> 
     let cure = refusal.cures().pop();
     let mut failure = Failure::from(refusal);
     if let Some(Cure::Plan(change)) = cure
-        && let Some(command) = plan(global, cluster, change, None, None).await
+        && let Some(command) = plan(global, cluster, change, None, TypedFlags::default()).await
     {
         failure.message.push_str(&format!("; do that with {command}"));
     }

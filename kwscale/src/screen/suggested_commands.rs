@@ -9,7 +9,7 @@ use kwdb_scale::{Change, Cluster, Comparison, Cure, ReviewRequest};
 use kwdb_scale_core::assess::{Assessment, Choice, Remedy, Retry, Severity};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::request::{Certificates, OldData, Options, Redistribution, Request};
+use kwdb_scale_core::request::{Certificates, Goal, OldData, Options, Redistribution, Request};
 use kwdb_scale_core::topology::NodeId;
 
 use crate::cli::{Global, change_line, effective_options, may_be_repair};
@@ -17,6 +17,21 @@ use crate::terminal::text::quoted;
 
 /// Appended to a suggested `plan` command if the cluster is still recovering.
 const WAIT_OPTION: &str = " --wait-healthy 10m";
+
+/// The flags of the user's own command that are no part of its change, and that a suggestion must keep.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct TypedFlags<'a> {
+    pub(crate) output: Option<&'a Path>,
+    pub(crate) skips_row_count: bool,
+}
+
+impl TypedFlags<'_> {
+    pub(crate) fn line_for(self, goal: &Goal) -> String {
+        let skip = if self.skips_row_count && may_be_repair(goal) { " --skip-row-count" } else { "" };
+        let output = self.output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
+        format!("{skip}{output}")
+    }
+}
 
 /// Returns a `kwscale` command for the same cluster, ready to paste into a shell. It always has `--cluster`,
 /// because another shell may have a different `KWSCALE_CLUSTER`.
@@ -47,11 +62,11 @@ pub(crate) async fn commands(
     observation: &Observation,
     request: &Request,
     assessment: &Assessment,
-    output: Option<&Path>,
+    flags: TypedFlags<'_>,
 ) -> Vec<String> {
     let (changes, subcommands) = collect_cures(observation, request, assessment);
     let plans = join_all(
-        changes.into_iter().map(|change| plan(global, cluster, change, assessment.rows.clone(), output)),
+        changes.into_iter().map(|change| plan(global, cluster, change, assessment.rows.clone(), flags)),
     )
     .await;
     let plans: Vec<String> = plans.into_iter().flatten().collect();
@@ -107,18 +122,18 @@ fn collect_cures(
     (changes, subcommands)
 }
 
-/// Returns the command that plans `change` into the file `output`, or `None` if it would be refused. `rows`
+/// Returns the command that plans `change`, or `None` if it would be refused. `rows`
 /// is an earlier comparison of the replicas' rows, which saves counting them again.
 pub(crate) async fn plan(
     global: &Global,
     cluster: &Cluster,
     change: Change,
     rows: Option<Comparison>,
-    output: Option<&Path>,
+    flags: TypedFlags<'_>,
 ) -> Option<String> {
-    let output = output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
+    let flags = flags.line_for(change.goal());
     let arguments = acceptable_plan_arguments(cluster, change, rows).await?;
-    Some(command(global, format_args!("plan {arguments}{output}")))
+    Some(command(global, format_args!("plan {arguments}{flags}")))
 }
 
 /// Returns the request to review a change that nobody has asked for yet. That of a repair would count the rows
@@ -191,4 +206,17 @@ fn with_required_options(before: Options, assessment: &Assessment) -> Option<Opt
 fn replaces_short_node(assessment: &Assessment) -> bool {
     let [node] = *assessment.change.remove else { return false };
     assessment.refusals().any(|refusal| assessment.remedies(refusal).contains(&Remedy::ReplaceShort(node)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_suggested_repair_keeps_the_flag_that_skips_the_count() {
+        let flags = TypedFlags { output: Some(Path::new("p.json")), skips_row_count: true };
+
+        assert_eq!(flags.line_for(Change::remove(["n4"]).gone().goal()), " --skip-row-count -o p.json");
+        assert_eq!(flags.line_for(Change::remove(["n4"]).goal()), " -o p.json");
+    }
 }
