@@ -122,6 +122,12 @@ impl<'a> Disks<'a> {
         disks
     }
 
+    /// Returns `None` if the figures of any store are unknown.
+    pub(crate) fn sum_of_stores(self, node: &Node) -> Option<Disk> {
+        let disks: Option<Vec<Disk>> = self.of_stores(node).into_iter().map(|(_, disk)| disk).collect();
+        disks?.into_iter().reduce(Disk::plus)
+    }
+
     /// Returns the disk of each store of a node. Prefers the figures of its host, which match those of `df`.
     pub(crate) fn as_host_sees(self, node: &Node) -> Vec<Option<Disk>> {
         let inspected = self.hosts.host_of(node).map(|host| store_disks(self.obs, host));

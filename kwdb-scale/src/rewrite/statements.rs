@@ -99,12 +99,13 @@ impl Statements<'_> {
         result: &mut RewrittenTable,
     ) -> Result<(), Setback> {
         // The future may be dropped while a statement writes, so the span is listed first.
-        let (spans, rows_written) = (result.spans.clone(), result.rows_written);
+        let spans_before = result.spans.clone();
+        let rows_before = result.rows_written;
         result.add_span(span_of(window));
 
         self.write_missing_rows(window, result).await?;
-        if result.rows_written == rows_written {
-            result.spans = spans;
+        if result.rows_written == rows_before {
+            result.spans = spans_before;
         }
         Ok(())
     }

@@ -154,8 +154,7 @@ fn receivers(cx: &Context<'_>, inflow: &Inflow<'_>) -> Vec<Receiver> {
     let mut receivers = Vec::new();
     for node in &cx.staying {
         let Some(share) = inflow.onto(&Member::Node(node.id)) else { continue };
-        let disks: Option<Vec<Disk>> = cx.disks().of_stores(node).into_iter().map(|(_, disk)| disk).collect();
-        let disk = disks.and_then(|disks| disks.into_iter().reduce(Disk::plus));
+        let disk = cx.disks().sum_of_stores(node);
         receivers.push(Receiver { name: cx.name_of(node), disk, share });
     }
 

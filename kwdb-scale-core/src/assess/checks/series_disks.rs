@@ -174,8 +174,10 @@ fn check_member_room(
     };
     // A disk that several nodes use receives the share of each.
     let share = per_node.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
-    let store = node.stores.keys().next().filter(|_| !cx.newcomers.contains_key(&node.id));
-    let store = store.map_or_else(|| cx.name_of(node), ToString::to_string);
+    let store = match node.stores.keys().next() {
+        Some(store) if !cx.newcomers.contains_key(&node.id) => store.to_string(),
+        _ => cx.name_of(node),
+    };
     let problem = target.check_room(&store, share, "the moved data")?;
 
     // If the disk is already over the limit, adding nodes to reduce its share does not help.

@@ -28,12 +28,12 @@ struct Repeated {
 impl RoundFindings {
     /// `whole` is the context of the whole change. Finds nothing unless that is a one-by-one replacement.
     pub(in crate::assess) fn of(when: When, whole: &Context<'_>) -> Self {
-        let due =
-            Vec::from_iter(catalogue().iter().filter(|check| check.runs(when) && check.runs(When::Round)));
         if !matches!(when, When::Plan | When::Start) || !whole.request.operation.is_one_by_one() {
             return Self::default();
         }
 
+        let due =
+            Vec::from_iter(catalogue().iter().filter(|check| check.runs(when) && check.runs(When::Round)));
         let rounds = rounds(whole.request, whole.change);
         let most_listed = usize::try_from(whole.policy.list_ranges).unwrap_or(usize::MAX).max(1);
         let mut findings = Self { rounds: rounds.len(), most_listed, ..Self::default() };
@@ -86,7 +86,9 @@ impl RoundFindings {
             whole.push((finding, remedies));
         }
 
-        if let Some((last, _)) = whole.last_mut().filter(|_| !unlisted.is_empty()) {
+        if !unlisted.is_empty()
+            && let Some((last, _)) = whole.last_mut()
+        {
             let mut rounds = Vec::from_iter(unlisted.into_iter().flat_map(|repeated| repeated.rounds));
             rounds.sort_unstable();
             rounds.dedup();

@@ -92,7 +92,6 @@ struct Holder<'a> {
 
 impl<'a> Holder<'a> {
     fn new(cx: &Context<'a>, node: &'a Node, layout: &Layout, is_new: bool) -> Self {
-        let disks: Option<Vec<Disk>> = cx.disks().of_stores(node).into_iter().map(|(_, disk)| disk).collect();
         Self {
             node,
             class: layout.class_of(&Member::Node(node.id)),
@@ -100,7 +99,7 @@ impl<'a> Holder<'a> {
             replicas: PerKind::default(),
             sizes: PerKind::default(),
             has_series_directory: matches!(cx.disks().of_series(node), Ok(Some(_))),
-            disk: disks.and_then(|disks| disks.into_iter().reduce(Disk::plus)),
+            disk: cx.disks().sum_of_stores(node),
             // A new node gets most of its replicas by rebalancing, which stops earlier.
             limit: if is_new { REBALANCE_LIMIT } else { FULL },
             gain: Gain::default(),
