@@ -18,6 +18,7 @@ use crate::failure::{Exit, Failure};
 use crate::open::prepare_journal_dir;
 use crate::screen::gone_machines::{describe_gone_machines, warn_never_start_again};
 use crate::screen::outcome::nothing_to_do;
+use crate::screen::suggested_commands::TypedFlags;
 use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
 use crate::when::clock;
@@ -186,7 +187,8 @@ async fn advise_after_refusal(
     }
 
     if args.plan.is_file() && !ui.json() && args.run.events.is_none() {
-        let commands = commands_after_refusal(survey.global, cluster, plan, &args.plan).await;
+        let flags = TypedFlags { output: Some(&args.plan), skips_row_count: args.skip_row_count };
+        let commands = commands_after_refusal(survey.global, cluster, plan, flags).await;
         if !commands.is_empty() {
             ui.say(format_args!("what may help:\n  {}", commands.join("\n  ")));
         }

@@ -205,10 +205,9 @@ pub(crate) async fn commands_after_refusal(
     global: &Global,
     cluster: &Cluster,
     plan: &Plan,
-    file: &Path,
+    flags: TypedFlags<'_>,
 ) -> Vec<String> {
     let change = change_of(plan);
-    let flags = TypedFlags { output: Some(file), ..TypedFlags::default() };
     let Ok(review) = cluster.review(suggested_commands::trial(change.clone())).await else {
         return Vec::new();
     };

@@ -2,7 +2,9 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, Gate, REFUSED, TestLab, USAGE};
+use crate::pasted::APPLY_WITHOUT_COUNT;
+use crate::printed::{commands, form};
+use crate::support::{Case, Gate, Out, REFUSED, TestLab, USAGE};
 
 const SPEED: u32 = 20;
 
@@ -38,7 +40,8 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
 
     lab.set_control("command-line");
     kill_node_and_await_its_death(case, &lab, 5);
-    remove_dead_n5_despite_a_damaged_journal(&lab);
+    let refused = apply_a_stale_repair_that_skips_the_count(case, &lab);
+    remove_dead_n5_despite_a_damaged_journal(case, &lab, &refused);
     status_says_which_nodes_to_start(case, &lab);
 }
 
@@ -102,10 +105,22 @@ fn restarted_n4_is_reported_as_empty_but_running(case: &Case, lab: &TestLab<'_>)
     case.until("node 4 counts as removed", 60, || lab.status().class(4) == "removed");
 }
 
-fn remove_dead_n5_despite_a_damaged_journal(lab: &TestLab<'_>) {
+fn apply_a_stale_repair_that_skips_the_count(case: &Case, lab: &TestLab<'_>) -> Out {
+    let plan = lab.plan(&["scale-in", "n5", "--gone", "--skip-row-count"]);
+    lab.lab_command("restart", &["n5"]);
+    case.until("it runs again", 60, || lab.try_status().is_some_and(|status| status.class(5) == "member"));
+    kill_node_and_await_its_death(case, lab, 5);
+
+    lab.kwscale(&["apply", &plan, "--yes", "--skip-row-count"]).exit(REFUSED)
+}
+
+fn remove_dead_n5_despite_a_damaged_journal(case: &Case, lab: &TestLab<'_>, refused: &Out) {
     lab.damage_newest_journal();
 
-    lab.change(&["scale-in", "n5", "--gone"]).says(&["damaged", "this repair continues"]);
+    let planned = case.paste(commands(refused).last().unwrap()).exit(0);
+    let apply = *commands(&planned).last().unwrap();
+    assert_eq!(form(apply), APPLY_WITHOUT_COUNT);
+    case.paste(&format!("{apply} --yes")).exit(0).says(&["damaged", "this repair continues"]);
 
     lab.kwscale(&["status"]).says(&["damaged"]);
     let status = lab.status();

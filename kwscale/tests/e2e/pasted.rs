@@ -34,6 +34,8 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
 ];
 /// The form that `netns.rs` pastes, because only there can a machine be lost.
 pub(crate) const RESUME_GONE: &str = "resume --gone";
+/// The form that `gone.rs` pastes, because only a repair takes that flag.
+pub(crate) const APPLY_WITHOUT_COUNT: &str = "apply --skip-row-count";
 const INIT_WITHOUT_CERTS: &str = "init --seed";
 const INIT_WITH_CERTS: &str = "init --certs --seed";
 /// No `--journal` option.
