@@ -3,6 +3,7 @@
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::comparison::{Comparison, Effort};
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::safety::{Answer, Question};
 use kwdb_scale_core::topology::{NodeId, format_node_ids};
@@ -51,7 +52,7 @@ impl Cluster {
         // A count takes long and can crash a member, which is not worth it for an answer that is no anyway.
         if !sampled.is_empty() && answer.is_yes() {
             let rows = self.compare_rows_with(observation, Effort::Proof, None, on_progress).await;
-            judge_comparison(answer, untested, &sampled, &rows);
+            judge_comparison(answer, untested, &sampled, &rows, observation);
         }
         if !uncounted.is_empty() && answer.is_yes() {
             let why = format!(
@@ -70,7 +71,13 @@ impl Cluster {
 }
 
 /// `rows` is the comparison of all ranges after the repair of the `nodes`.
-fn judge_comparison(answer: &mut Answer, untested: &mut Vec<Untested>, nodes: &[NodeId], rows: &Comparison) {
+fn judge_comparison(
+    answer: &mut Answer,
+    untested: &mut Vec<Untested>,
+    nodes: &[NodeId],
+    rows: &Comparison,
+    observation: &Observation,
+) {
     answer.evidence.push(rows.to_string());
 
     if let Some(replica) = rows.short.iter().chain(&rows.suspected).next() {
@@ -79,10 +86,17 @@ fn judge_comparison(answer: &mut Answer, untested: &mut Vec<Untested>, nodes: &[
             answer.objections.push(objection.evidence(replica.to_string()));
         }
     } else if rows.may_reach_more_later() {
-        answer.objections.push(incomplete_comparison_objection(nodes, rows));
+        let mut objection = incomplete_comparison_objection(nodes, rows);
+        objection.evidence.extend(describe_members_that_are_down(observation));
+        answer.objections.push(objection);
     } else if !rows.are_all_equal() {
         note_untested_rows(answer, untested, "not all rows can be compared in this cluster");
     }
+}
+
+fn describe_members_that_are_down(observation: &Observation) -> impl Iterator<Item = String> {
+    let members = observation.nodes.values().filter(|node| node.decommissioning == Fact::Known(false));
+    members.filter(|node| node.is_healthy() == Fact::Known(false)).map(|node| format!("{} is down", node.id))
 }
 
 fn note_untested_rows(answer: &mut Answer, untested: &mut Vec<Untested>, why: &str) {

@@ -63,7 +63,9 @@ async fn member_that_dies_before_or_during_the_comparison_makes_a_no_until_it_is
         plant.world.at(plant.world.now() + dies_after, move |model| assert!(model.kill_node(&address)));
         plant.world.advance(MINUTE);
 
-        assert_eq!(ask_about_n3(&plant).await, (false, json!([])), "{dies_after:?}");
+        let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
+        assert_eq!((answer.is_yes(), answer.untested().len()), (false, 0), "{dies_after:?}");
+        assert!(answer.to_string().contains("node 2 "), "{answer}");
 
         plant.world.restart("n2");
         plant.world.advance(5 * MINUTE);
