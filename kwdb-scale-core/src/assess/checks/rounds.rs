@@ -4,6 +4,7 @@ use super::Problem;
 use super::authority::creates_certificates;
 use super::holders::model_of;
 use crate::assess::{Context, Member, Round, rounds};
+use crate::host_facts::HostFacts;
 use crate::topology::HostName;
 
 pub(super) fn list_rounds(cx: &Context<'_>) -> Vec<Problem> {
@@ -56,8 +57,10 @@ pub(super) fn find_hosts_needed_later(cx: &Context<'_>) -> Vec<Problem> {
 fn use_of(cx: &Context<'_>, host: &HostName, round: &Round) -> Option<&'static str> {
     let inventory = &cx.request.inventory;
     let mut models = round.join.iter().filter_map(|new| model_of(cx.host_facts(new)?));
+    let is_usable_control_host =
+        inventory.control.as_ref() == Some(host) && cx.host_facts(host).is_some_and(HostFacts::can_mark);
 
-    if inventory.control.as_ref() == Some(host) && cx.request.operation.is_one_by_one() {
+    if is_usable_control_host && cx.request.operation.is_one_by_one() {
         Some("runs commands there, because it is the control_host")
     } else if inventory.authority.as_ref() == Some(host) && creates_certificates(cx) && !round.join.is_empty()
     {

@@ -2,6 +2,7 @@
 
 mod certs;
 mod clocks;
+mod control_host;
 mod disks;
 mod identity;
 mod installation;
