@@ -253,7 +253,10 @@ pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let mut stores = cx.leaving.iter().flat_map(|node| node.stores.values());
-    let cure = if stores.any(|store| is_never_measured(&store.status)) {
+    let is_gone_store_unknown = cx.is_repair() && leaving_stores(cx).any(|(_, _, bytes)| bytes.is_none());
+    let cure = if is_gone_store_unknown {
+        "a node that is gone can no longer measure its store: check with df that the other members have room for its share"
+    } else if stores.any(|store| is_never_measured(&store.status)) {
         "KWDB has not measured the store, and never does if it is a symbolic link: check with du that the other \
          members have room for it"
     } else {

@@ -5,7 +5,7 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::StoreContent;
 use kwdb_scale_core::rows::RangeKind;
 
-use super::{UsedGib, add_ts_disk_using_gib, three_and_a_new_host};
+use super::{UsedGib, add_ts_disk_using_gib, scale_in_gone, three_and_a_new_host};
 use crate::assess_hosts::{NEW_HOST, Scene};
 use crate::support::{address, checks_with, host, replace, scale_in};
 
@@ -80,4 +80,15 @@ fn disk_usage_is_unknown_if_the_configured_store_is_missing() {
 
     let found = scene.finding(scale_in(&[5]), "ts-disk-unknown");
     assert_eq!(found.unwrap().evidence, ["node 3: host h3: its configured store /data/n3 does not exist"]);
+}
+
+#[test]
+fn cure_does_not_advise_to_start_a_gone_node_that_has_not_measured_its_store() {
+    let mut scene = Scene::five_members();
+    scene.cluster.store_row(5).used = Some(0);
+    scene.cluster.kill(5);
+
+    let cure = scene.finding(scale_in_gone(5), "disk-unknown").unwrap().cure.unwrap();
+
+    assert!(cure.contains("with df") && !cure.contains("start"), "{cure}");
 }
