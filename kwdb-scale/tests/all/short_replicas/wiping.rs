@@ -1,6 +1,6 @@
 //! The disks of a lost node whose repair had time only for a sample.
 
-use kwdb_scale::{OldData, ReviewRequest};
+use kwdb_scale::{Answer, OldData, ReviewRequest};
 use serde_json::json;
 
 use super::*;
@@ -31,9 +31,12 @@ async fn short_replica_that_the_repair_has_missed_keeps_the_disks() {
     assert!(answer.to_string().contains("best copy"), "{answer}");
 }
 
-/// Returns the verdict, and the names of the tests that were not made.
 async fn ask_about_n3(plant: &Plant) -> (bool, serde_json::Value) {
-    let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
+    verdict_of(&plant.cluster.safe_to_wipe(["n3"]).await.unwrap())
+}
+
+/// Returns the verdict, and the names of the tests that were not made.
+fn verdict_of(answer: &Answer) -> (bool, serde_json::Value) {
     assert!(answer.objections.iter().all(|objection| objection.cure.is_some()), "{answer}");
     (answer.is_yes(), json!(answer.untested()))
 }
@@ -64,7 +67,7 @@ async fn member_that_dies_before_or_during_the_comparison_makes_a_no_until_it_is
         plant.world.advance(MINUTE);
 
         let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
-        assert_eq!((answer.is_yes(), answer.untested().len()), (false, 0), "{dies_after:?}");
+        assert_eq!(verdict_of(&answer), (false, json!([])), "{dies_after:?}");
         assert!(answer.to_string().contains("node 2 "), "{answer}");
 
         plant.world.restart("n2");
