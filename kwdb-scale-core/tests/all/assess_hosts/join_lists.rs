@@ -14,8 +14,16 @@ use crate::support::{address, free_host, host, replace, scale_out};
 
 const EARLIER_HOST: u32 = 7;
 
-fn scene_whose_new_unit_joins(nodes: &[u32]) -> Scene {
+pub(super) fn scene_with_two_new_hosts() -> Scene {
     let mut scene = Scene::five_members();
+    let entry = InventoryHost { address: address(EARLIER_HOST), sql_address: None, brpc_address: None };
+    scene.cluster.inventory.hosts.insert(host(EARLIER_HOST), entry);
+    scene.cluster.hosts.insert(host(EARLIER_HOST), Fact::Known(free_host(EARLIER_HOST)));
+    scene
+}
+
+fn scene_whose_new_unit_joins(nodes: &[u32]) -> Scene {
+    let mut scene = scene_with_two_new_hosts();
     let addresses = Vec::from_iter(nodes.iter().map(|node| address(*node).to_string()));
     let starts = start_line_joining(&Vec::from_iter(addresses.iter().map(String::as_str)));
 
@@ -24,15 +32,11 @@ fn scene_whose_new_unit_joins(nodes: &[u32]) -> Scene {
     machine.owner = Owner::Systemd { unit: "kaiwudb".into() };
     machine.described = Some(new_host_configuration());
     machine.unit = Fact::Known(Some(Unit { starts, ..inactive_unit() }));
-
-    let entry = InventoryHost { address: address(EARLIER_HOST), sql_address: None, brpc_address: None };
-    scene.cluster.inventory.hosts.insert(host(EARLIER_HOST), entry);
-    scene.cluster.hosts.insert(host(EARLIER_HOST), Fact::Known(free_host(EARLIER_HOST)));
     scene
 }
 
 /// The host with the unit joins in the second round, after node 1 has left.
-fn two_rounds() -> Goal {
+pub(super) fn two_rounds() -> Goal {
     let nodes = [1, 2].map(|node| NodeRef::Id(NodeId(node))).into();
     Goal::ReplaceOneByOne { nodes, hosts: vec![host(EARLIER_HOST), host(NEW_HOST)] }
 }
