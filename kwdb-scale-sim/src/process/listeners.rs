@@ -132,7 +132,25 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<Address>> {
 /// Binds a loopback address without listening on it. While the socket is kept, connections to it are refused
 /// and no other program can take the port.
 pub fn refusing_address() -> io::Result<(TcpSocket, Address)> {
-    let socket = TcpSocket::new_v4()?;
+    bind_any_port(TcpSocket::new_v4()?)
+}
+
+/// Returns `count` loopback addresses for servers that start later, or that restart.
+///
+/// While the sockets are kept, Linux gives these ports to no outgoing connection and to no program that asks
+/// for any free port. A server can listen there if it sets `SO_REUSEADDR`, and until then connections are
+/// refused.
+#[doc(hidden)]
+pub fn reserve_addresses(count: usize) -> io::Result<(Vec<TcpSocket>, Vec<Address>)> {
+    let reserve = |_| {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        bind_any_port(socket)
+    };
+    (0..count).map(reserve).collect()
+}
+
+fn bind_any_port(socket: TcpSocket) -> io::Result<(TcpSocket, Address)> {
     socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
     let address = Address::new(socket.local_addr()?.to_string());
     Ok((socket, address))

@@ -9,9 +9,10 @@ use kwdb_scale_core::statement;
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_sim::certs;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security, Shared};
-use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
+use kwdb_scale_sim::process::{Listeners, Pace, reserve_addresses};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -19,6 +20,7 @@ struct ListeningNodes {
     cluster: Shared,
     addresses: Vec<Address>,
     listeners: Listeners,
+    _reservation: Vec<TcpSocket>,
 }
 
 impl ListeningNodes {
@@ -35,7 +37,7 @@ async fn three_insecure_nodes() -> ListeningNodes {
 /// Starts three nodes, and lets them replicate their ranges. Their clock moves only when a test advances it.
 async fn three_nodes_with(config: Config, certs: Option<&Path>) -> ListeningNodes {
     let security = config.security.clone();
-    let addresses = free_addresses(3).unwrap();
+    let (reservation, addresses) = reserve_addresses(3).unwrap();
     let mut cluster = Cluster::new(config);
     for address in &addresses {
         let start =
@@ -53,7 +55,7 @@ async fn three_nodes_with(config: Config, certs: Option<&Path>) -> ListeningNode
     for address in &addresses {
         listeners.open(address).await.unwrap();
     }
-    ListeningNodes { cluster, addresses, listeners }
+    ListeningNodes { cluster, addresses, listeners, _reservation: reservation }
 }
 
 async fn connect(address: &Address) -> Result<Client, tokio_postgres::Error> {
@@ -84,6 +86,30 @@ async fn wait_until_closed(client: &Client) {
 fn code_and_message(error: &tokio_postgres::Error) -> (String, String) {
     let error = error.as_db_error().unwrap_or_else(|| panic!("{error}"));
     (error.code().code().to_owned(), error.message().to_owned())
+}
+
+#[tokio::test]
+async fn reserved_ports_are_not_handed_out() {
+    // Without the reservation, dozens of these attempts would get one of the ports.
+    let (_reservation, reserved) = reserve_addresses(100).unwrap();
+
+    for _ in 0..5000 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = Address::new(listener.local_addr().unwrap().to_string());
+        assert!(!reserved.contains(&address), "{address}");
+    }
+}
+
+#[tokio::test]
+async fn reserved_port_refuses_until_a_server_listens() {
+    let (_reservation, reserved) = reserve_addresses(1).unwrap();
+    let address = reserved[0].as_str();
+
+    let error = TcpStream::connect(address).await.unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+
+    let _server = TcpListener::bind(address).await.unwrap();
+    TcpStream::connect(address).await.unwrap();
 }
 
 #[tokio::test]

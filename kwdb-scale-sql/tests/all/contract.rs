@@ -7,7 +7,7 @@ use std::time::Duration;
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_sim::contract::{self, FactsFixture, WallClock};
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security};
-use kwdb_scale_sim::process::{Listeners, Pace, refusing_address};
+use kwdb_scale_sim::process::{Listeners, Pace, refusing_address, reserve_addresses};
 use kwdb_scale_sim::{certs, contract::KillNode};
 use kwdb_scale_sql::{Secure, SqlSource};
 
@@ -17,8 +17,7 @@ use crate::idle_time::count_only_idle_time;
 async fn assert_contracts_hold(security: Security, certs: Option<&Path>) {
     count_only_idle_time();
 
-    // Hold the ports while the cluster settles, so that no other test takes one.
-    let (held, addresses): (Vec<_>, Vec<_>) = (0..4).map(|_| refusing_address().unwrap()).unzip();
+    let (_reservation, addresses) = reserve_addresses(4).unwrap();
     let (_refusing, nobody) = refusing_address().unwrap();
 
     let mut cluster = Cluster::new(Config { security: security.clone(), ..Config::default() });
@@ -36,7 +35,6 @@ async fn assert_contracts_hold(security: Security, certs: Option<&Path>) {
         listeners = listeners.secure(certs).unwrap();
         builder = builder.security(Secure::certs_dir(certs, "root"));
     }
-    drop(held);
     for address in &addresses {
         listeners.open(address).await.unwrap();
     }

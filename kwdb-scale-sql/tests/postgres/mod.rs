@@ -3,14 +3,15 @@
 #![allow(dead_code, reason = "every test takes what it needs")]
 
 use std::fs::{self, Permissions};
-use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kwdb_scale_core::secret::Secret;
+use kwdb_scale_sim::process::reserve_addresses;
 use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder};
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 pub(crate) const PASSWORD: &str = "it's s3cret";
 
@@ -18,6 +19,8 @@ pub(crate) struct Postgres {
     programs: PathBuf,
     dir: TempDir,
     pub(crate) port: u16,
+    /// Keeps other tests from taking the port while the server is down.
+    reservation: Vec<TcpSocket>,
 }
 
 impl Postgres {
@@ -34,12 +37,10 @@ impl Postgres {
         };
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
-        // Outgoing connections never take a port below 32768, so this one stays free while the server is
-        // down.
-        let first = 12_000 + dir.path().metadata().unwrap().ino() % 4000;
-        let port =
-            (u16::try_from(first).unwrap()..).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-        let server = Self { programs, dir, port: port.unwrap() };
+        let (reservation, addresses) = reserve_addresses(1).unwrap();
+        let port = addresses.first().unwrap().port().unwrap();
+
+        let server = Self { programs, dir, port, reservation };
         server.run(
             "initdb",
             &[
@@ -54,7 +55,6 @@ impl Postgres {
                 "--auth-host=scram-sha-256",
             ],
         );
-        let port = server.port;
         let dir = server.dir.path().display();
         server.configure(&format!(
             "listen_addresses = '127.0.0.1'\nport = {port}\nunix_socket_directories = '{dir}'"

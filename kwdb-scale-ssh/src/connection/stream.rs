@@ -189,6 +189,7 @@ impl AsyncWrite for QuickAckStream {
 
 #[cfg(test)]
 mod tests {
+    use kwdb_scale_sim::process::refusing_address;
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
@@ -208,9 +209,9 @@ mod tests {
         (listener, queued)
     }
 
-    async fn closed_address() -> std::net::SocketAddr {
-        let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        gone.local_addr().unwrap()
+    fn closed_address() -> (TcpSocket, SocketAddr) {
+        let (reservation, address) = refusing_address().unwrap();
+        (reservation, address.as_str().parse().unwrap())
     }
 
     #[tokio::test]
@@ -222,7 +223,7 @@ mod tests {
 
         let open = TcpListener::bind(any).await.unwrap();
         let good = open.local_addr().unwrap();
-        let refused = closed_address().await;
+        let (_reservation, refused) = closed_address();
 
         let connecting = connect([silent, refused, silent, good]);
         let stream = timeout(Duration::from_secs(60), connecting).await.unwrap().unwrap();
@@ -231,7 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn connecting_fails_if_the_only_address_refuses() {
-        let refused = closed_address().await;
+        let (_reservation, refused) = closed_address();
 
         assert_eq!(connect([refused]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     }

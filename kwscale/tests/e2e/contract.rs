@@ -17,7 +17,7 @@ use kwdb_scale_rpc::{
 use kwdb_scale_sim::certs;
 use kwdb_scale_sim::contract::{self, ControlFixture, FactsFixture, LifecycleFixture};
 use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo, LabOptions, NO_REPORTS, ScopedLab};
-use kwdb_scale_sim::process::free_addresses;
+use kwdb_scale_sim::process::refusing_address;
 use kwdb_scale_sql::SqlSource;
 
 use crate::support::{Case, first_member};
@@ -70,6 +70,7 @@ struct Bench {
     clock: SystemClock,
     fresh: LabHost,
     unused_address: Address,
+    _reservation: tokio::net::TcpSocket,
     _tmp: tempfile::TempDir,
 }
 
@@ -131,6 +132,7 @@ impl Bench {
         hosts.push(broken);
 
         let transport = LocalTransport::new(hosts.iter().map(|h| h.name.clone()));
+        let (reservation, unused_address) = refusing_address().unwrap();
         Self {
             kwbase: Kwbase::new(Arc::new(transport), hosts).unwrap(),
             source: match &info.certs_dir {
@@ -141,7 +143,8 @@ impl Bench {
             .unwrap(),
             clock: SystemClock::new(),
             fresh,
-            unused_address: free_addresses(1).unwrap().remove(0),
+            unused_address,
+            _reservation: reservation,
             lab,
             _tmp: tmp,
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
-use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
+use kwdb_scale_sim::process::{Listeners, Pace, reserve_addresses};
 use kwdb_scale_sim::programs::write_program;
 use rustix::process::Signal;
 
@@ -439,7 +439,7 @@ fn insecure_configuration_is_told_that_the_cluster_is_secure(lab: &TestLab<'_>) 
 
 pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     // Run the simulator in this process, listening on real ports, so that the test can add a job to it.
-    let addresses = free_addresses(4).unwrap();
+    let (_reservation, addresses) = reserve_addresses(4).unwrap();
     let mut cluster = settled_cluster(&addresses);
     let job = cluster.add_job("SCHEMA CHANGE", "running", "CREATE INDEX ON app.kv (v)");
 

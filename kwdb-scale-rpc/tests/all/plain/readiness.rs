@@ -7,7 +7,7 @@ use kwdb_scale_core::ports::{DecommissionControl, PortErrorKind};
 use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_rpc::{AdminRpc, Readiness};
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
-use kwdb_scale_sim::process::{Listeners, Pace, free_addresses, refusing_address};
+use kwdb_scale_sim::process::{Listeners, Pace, refusing_address, reserve_addresses};
 
 use crate::sim::{self, DEADLINE, SimCluster, fails, with_short_timeouts};
 
@@ -24,7 +24,7 @@ fn uninitialised_nodes(addresses: &[Address]) -> (Arc<Mutex<Cluster>>, Listeners
 
 #[tokio::test]
 async fn an_uninitialised_node_reports_that_it_waits_for_init() {
-    let addresses = free_addresses(2).unwrap();
+    let (_reservation, addresses) = reserve_addresses(2).unwrap();
     let (_, mut listeners) = uninitialised_nodes(&addresses);
     listeners.open(&addresses[0]).await.unwrap();
 
@@ -102,7 +102,7 @@ async fn node_of_another_cluster_gets_no_call() {
 
 #[tokio::test]
 async fn node_without_a_cluster_is_asked_again_once_it_has_one() {
-    let addresses = free_addresses(2).unwrap();
+    let (_reservation, addresses) = reserve_addresses(2).unwrap();
     let (cluster, mut listeners) = uninitialised_nodes(&addresses);
     listeners.open(&addresses[0]).await.unwrap();
     let rpc = AdminRpc::builder().cluster_id("south".into()).build().unwrap();

@@ -9,7 +9,7 @@ use kwdb_scale_core::ports::{Gateway, PortError};
 use kwdb_scale_core::topology::{Address, NodeId, StartMode};
 use kwdb_scale_rpc::AdminRpc;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security, Shared, TableSpec};
-use kwdb_scale_sim::process::{Listeners, Pace, refusing_address};
+use kwdb_scale_sim::process::{Listeners, Pace, reserve_addresses};
 
 use crate::idle_time::count_only_idle_time;
 
@@ -19,6 +19,7 @@ pub(crate) struct SimCluster {
     pub(crate) cluster: Shared,
     pub(crate) addresses: Vec<Address>,
     pub(crate) listeners: Listeners,
+    _reservation: Vec<tokio::net::TcpSocket>,
 }
 
 impl SimCluster {
@@ -43,8 +44,7 @@ impl SimCluster {
         count_only_idle_time();
 
         let security = certs.map_or(Security::Insecure, |_| Security::Ca("its authority".to_owned()));
-        // Hold the ports while the cluster settles, so that no other test takes one.
-        let (held, addresses): (Vec<_>, Vec<_>) = (0..nodes).map(|_| refusing_address().unwrap()).unzip();
+        let (reservation, addresses) = reserve_addresses(nodes).unwrap();
 
         let mut cluster = Cluster::new(Config { security: security.clone(), ..Config::default() });
         for (i, address) in addresses.iter().enumerate() {
@@ -71,11 +71,10 @@ impl SimCluster {
         if let Some(certs) = certs {
             listeners = listeners.secure(certs).unwrap();
         }
-        drop(held);
         for address in &addresses {
             listeners.open(address).await.unwrap();
         }
-        Self { cluster, addresses, listeners }
+        Self { cluster, addresses, listeners, _reservation: reservation }
     }
 
     /// Returns node `n`, counted from 1, as a gateway.

@@ -72,11 +72,6 @@ impl Fake {
     }
 }
 
-pub async fn closed_port() -> Address {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    Address::new(listener.local_addr().unwrap().to_string())
-}
-
 pub struct Talk<S> {
     pub stream: S,
     heard: Heard,

@@ -6,11 +6,12 @@ use kwdb_scale_core::ports::{FactSource, PortErrorKind};
 use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::{Address, StoreId};
+use kwdb_scale_sim::process::refusing_address;
 use kwdb_scale_sql::{Secure, SqlSource};
 use tokio::io::AsyncReadExt;
 
 use super::{node_that_rejects_logins, source};
-use crate::fake::{self, Fake, Talk, cells, closed_port, failure};
+use crate::fake::{self, Fake, Talk, cells, failure};
 
 fn source_with_short_timeouts(seed: &Address) -> SqlSource {
     SqlSource::builder([seed.clone()])
@@ -180,7 +181,7 @@ async fn secure_mode_sends_nothing_to_a_node_that_refuses_tls() {
 
 #[tokio::test]
 async fn a_closed_port_or_unknown_host_is_reported_as_unreachable() {
-    let dead = closed_port().await;
+    let (_reservation, dead) = refusing_address().unwrap();
     let e = source(&dead).fetch(&dead, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
     assert!(e.to_string().contains("refused"), "{e}");

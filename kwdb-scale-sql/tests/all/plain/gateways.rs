@@ -5,11 +5,12 @@ use std::time::Duration;
 use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::topology::Address;
+use kwdb_scale_sim::process::refusing_address;
 use kwdb_scale_sql::SqlSource;
 use tokio::time::Instant;
 
 use super::{healthy_node, node_that_rejects_logins, source};
-use crate::fake::{Fake, closed_port};
+use crate::fake::Fake;
 
 async fn silent_node() -> Fake {
     Fake::start(|_, stream, _| async move {
@@ -70,7 +71,7 @@ async fn node_that_rejects_the_password() -> Fake {
 
 #[tokio::test]
 async fn gateways_that_are_down_or_draining_are_skipped() {
-    let dead = closed_port().await;
+    let (_reservation, dead) = refusing_address().unwrap();
     let draining = draining_node().await;
     let alive = healthy_node().await;
     // This gateway would fail the call, but the first answer ends the search before its turn.
@@ -96,7 +97,7 @@ async fn the_next_gateway_is_not_tried_after_a_rejected_password() {
 
 #[tokio::test]
 async fn the_error_names_each_gateway_if_all_fail() {
-    let dead = closed_port().await;
+    let (_reservation, dead) = refusing_address().unwrap();
     let draining = draining_node().await;
     let source = source(&dead);
 
@@ -112,7 +113,7 @@ async fn the_error_names_each_gateway_if_all_fail() {
 
 #[tokio::test]
 async fn the_error_of_a_single_gateway_keeps_its_kind() {
-    let dead = closed_port().await;
+    let (_reservation, dead) = refusing_address().unwrap();
     let source = source(&dead);
 
     let e = source.fetch_any(&[dead], &Query::Cluster).await.unwrap_err();
@@ -122,7 +123,8 @@ async fn the_error_of_a_single_gateway_keeps_its_kind() {
 
 #[tokio::test]
 async fn an_empty_list_of_gateways_is_a_configuration_error() {
-    let source = source(&closed_port().await);
+    let (_reservation, dead) = refusing_address().unwrap();
+    let source = source(&dead);
 
     assert_eq!(source.fetch_any(&[], &Query::Cluster).await.unwrap_err().kind(), PortErrorKind::Config);
 }
