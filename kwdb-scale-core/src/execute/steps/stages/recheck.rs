@@ -51,11 +51,8 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     }
 
     let assessment = ctx.assess(&checks(ctx.state));
-    if let Some(stop) = rows::stop_if_refused(ctx, &assessment).or_else(|| rows::stop_if_proof_is_void(ctx)) {
-        return stop;
-    }
-    if let Some(wait) = rows::wait_to_keep_proof(ctx, &assessment) {
-        return wait;
+    if let Some(verdict) = rows::judge_proof(ctx, &assessment) {
+        return verdict;
     }
 
     let refusals = Vec::from_iter(assessment.refusals());

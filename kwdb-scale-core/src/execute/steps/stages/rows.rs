@@ -56,6 +56,14 @@ pub(super) fn await_comparison(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Op
     Some(Verdict::Wait("the rows of time-series replicas to be compared".to_owned()))
 }
 
+/// Stops if the comparison refuses or is void, and waits while it is worth keeping. Returns `None` if only the
+/// other checks decide.
+pub(super) fn judge_proof(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
+    stop_if_refused(ctx, assessment)
+        .or_else(|| stop_if_proof_is_void(ctx))
+        .or_else(|| wait_to_keep_proof(ctx, assessment))
+}
+
 /// Stops if a member has gone down or restarted since a proof counted it.
 pub(super) fn stop_if_proof_is_void(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let node = ctx.state.comparisons.hold()?.find_fallen(ctx.obs)?;
@@ -86,7 +94,7 @@ pub(super) fn wait_to_keep_proof(ctx: &mut Ctx<'_>, assessment: &Assessment) -> 
 }
 
 /// Stops at once if the comparison refuses, because another poll would not change it.
-pub(super) fn stop_if_refused(ctx: &Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
+fn stop_if_refused(ctx: &Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
     let refusal =
         assessment.refusals().find(|finding| comparison::CHECKS.contains(&finding.check.as_str()))?;
     let advice = match advise_rewrite(ctx.obs) {

@@ -223,11 +223,8 @@ fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> 
     if is_still_marked(ctx) {
         return None;
     }
-    if let Some(stop) = rows::stop_if_refused(ctx, &assessment).or_else(|| rows::stop_if_proof_is_void(ctx)) {
-        return Some(stop);
-    }
-    if let Some(wait) = rows::wait_to_keep_proof(ctx, &assessment) {
-        return Some(wait);
+    if let Some(verdict) = rows::judge_proof(ctx, &assessment) {
+        return Some(verdict);
     }
     let Some(first_refusal) = assessment.refusals().next() else {
         return rows::await_comparison(ctx, &assessment);
