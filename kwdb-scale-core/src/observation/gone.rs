@@ -21,6 +21,16 @@ pub(crate) fn is_down(obs: &Observation, node: &Node) -> bool {
     matches!((&node.expiration, &obs.server_time), (Fact::Known(end), Fact::Known(now)) if end <= now)
 }
 
+/// Returns `true` if the node is down, or runs a later process than the one that was `started`. Either way it may
+/// have lost rows.
+pub(crate) fn has_fallen(obs: &Observation, node: &Node, started: Option<&Timestamp>) -> bool {
+    is_down(obs, node) || has_restarted(node, started)
+}
+
+pub(crate) fn has_restarted(node: &Node, started: Option<&Timestamp>) -> bool {
+    started.zip(node.started_at.known()).is_some_and(|(before, now)| now > before)
+}
+
 pub(crate) fn seen_alive(obs: &Observation, nodes: &[NodeId]) -> Vec<(NodeId, String)> {
     let mut found = Vec::new();
     for id in nodes {

@@ -8,8 +8,8 @@ use jiff::{SignedDuration, Timestamp};
 use crate::comparison::{Comparison, Effort, series_ranges};
 use crate::fact::Fact;
 use crate::journal::Ledger;
-use crate::observation::gone::is_down;
-use crate::observation::{Node, Observation};
+use crate::observation::Observation;
+use crate::observation::gone::has_fallen;
 use crate::plan::Step;
 use crate::topology::{NodeClass, NodeId, RangeId};
 use crate::util::time::later;
@@ -71,13 +71,12 @@ impl Hold {
         at < later(self.since, self.length)
     }
 
-    /// Returns a counted member that is down or has restarted. It may have lost rows since.
+    /// Returns a counted member that is down or has restarted.
     pub(in crate::execute) fn find_fallen(&self, obs: &Observation) -> Option<NodeId> {
-        let has_fallen = |node: &&Node| {
-            let Some(counted) = self.processes.get(&node.id) else { return false };
-            is_down(obs, node) || node.started_at.known().is_some_and(|started| started > counted)
-        };
-        obs.nodes.values().find(has_fallen).map(|node| node.id)
+        let mut counted =
+            self.processes.iter().filter_map(|(id, started)| Some((obs.nodes.get(id)?, started)));
+        let (node, _) = counted.find(|(node, started)| has_fallen(obs, node, Some(started)))?;
+        Some(node.id)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::comparison::Effort;
 use crate::execute::io::perform::yield_now;
 use crate::execute::io::survey::survey;
 use crate::fact::Fact;
-use crate::observation::gone::is_down;
+use crate::observation::gone::{has_fallen, has_restarted, is_down};
 use crate::observation::{Node, Observation};
 use crate::ports::distance::unless_silent_on;
 use crate::ports::{PortErrorKind, Ports};
@@ -128,11 +128,11 @@ pub(super) async fn await_fall(ports: &Ports, before: &Observation, effort: Effo
 
 /// Returns the members that were live `before`, and are down or have restarted in a later view.
 pub(super) fn find_fallen(before: &Observation, view: &Observation) -> Vec<NodeId> {
-    let has_fallen = |node: &&Node| {
-        view.nodes.get(&node.id).is_some_and(|seen| is_down(view, seen) || has_restarted(node, seen))
+    let is_seen_fallen = |node: &&Node| {
+        view.nodes.get(&node.id).is_some_and(|seen| has_fallen(view, seen, node.started_at.known()))
     };
     let members = live_members(before).filter(|node| node.class == NodeClass::Member);
-    members.filter(has_fallen).map(|node| node.id).collect()
+    members.filter(is_seen_fallen).map(|node| node.id).collect()
 }
 
 pub(super) fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
@@ -141,10 +141,6 @@ pub(super) fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
 
 pub(super) fn is_draining(node: &Node) -> bool {
     node.draining == Fact::Known(true)
-}
-
-fn has_restarted(before: &Node, seen: &Node) -> bool {
-    before.started_at.known().zip(seen.started_at.known()).is_some_and(|(before, now)| now > before)
 }
 
 impl Views {
@@ -185,10 +181,9 @@ impl Views {
     /// after it an address that refuses connections.
     fn find_restarted_or_down(&self, before: &Observation, counted: &[NodeId]) -> Vec<NodeId> {
         let is_seen_restarted = |id: &NodeId| {
-            before
-                .nodes
-                .get(id)
-                .is_some_and(|node| self.sightings(*id).any(|(_, seen)| has_restarted(node, seen)))
+            before.nodes.get(id).is_some_and(|node| {
+                self.sightings(*id).any(|(_, seen)| has_restarted(seen, node.started_at.known()))
+            })
         };
         let restarted = Vec::from_iter(counted.iter().copied().filter(is_seen_restarted));
         if !restarted.is_empty() {
