@@ -1,4 +1,4 @@
-//! The inputs and outputs of the state machine.
+//! The polls and actions that the state machine asks for, their results, and the events for the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::assess::When;
 use crate::canonical;
 use crate::comparison::Comparison;
 use crate::fact::Fact;
-use crate::journal::{Act, ActResult, Cancel, End, Record};
+use crate::journal::{Act, End};
 use crate::observation::{Reply, Service};
 use crate::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateFacts, CertifyHost, DecommissionStatus, Enqueued,
@@ -24,50 +24,12 @@ use crate::warning::Warning;
 /// Schema id of an event's JSON form.
 pub const EVENT_SCHEMA: &str = "kwdb-scale.event/v1";
 
-/// An input to the state machine.
-#[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "there is one at a time, and nearly always it is the largest")]
-pub enum Event {
-    /// The operation begins or is resumed.
-    Start,
-    /// The results of a [`Look`].
-    Looked(Looked),
-    /// The outcome of an action.
-    Acted(ActResult),
-    /// A sleep ended.
-    Woke,
-    /// The caller asks to stop or undo the operation.
-    Cancel(Cancel),
-}
-
-/// A task for the driver. Effects are performed in order, and only the last of a batch may be answered by an
-/// [`Event`].
-#[derive(Clone, Debug, PartialEq)]
-#[allow(clippy::large_enum_variant, reason = "a box would change the public API")]
-pub enum Effect {
-    /// Append a record to the journal. If that fails, the effects that follow must not be performed.
-    Record(Record),
-    /// Report progress to the caller.
-    Notify(Progress),
-    /// Poll the cluster and the hosts. Answered by [`Event::Looked`].
-    Look(Look),
-    /// Perform an action. Answered by [`Event::Acted`].
-    Act(Box<Order>),
-    /// Wait; answered by [`Event::Woke`].
-    Sleep {
-        /// End of the sleep.
-        until: Timestamp,
-        /// Description of what the operation waits for.
-        waiting_for: String,
-    },
-}
-
 /// Extra time that a port gets after an action's deadline. After that the driver abandons the call.
 pub(super) const ACT_MARGIN: SignedDuration = SignedDuration::from_secs(30);
 
 /// An action, with the arguments that the ports need to perform it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Order {
+pub(super) struct Order {
     /// The action.
     pub act: Act,
     /// The remaining node through which the action is performed.
@@ -91,8 +53,7 @@ impl Order {
 
 /// A poll: everything to read from the cluster and the hosts in one round.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
-pub struct Look {
+pub(super) struct Look {
     /// Queries, each with the SQL address to run it on.
     pub asks: Vec<(Address, Query)>,
     /// Hosts to inspect.
@@ -117,21 +78,21 @@ pub struct Look {
     /// Ranges whose nudges are to be cancelled, without an answer.
     pub cancelled: Vec<RangeId>,
     /// The longest time that the scans of an earlier poll took.
-    pub(crate) longest_scan: SignedDuration,
+    pub longest_scan: SignedDuration,
     /// Those of `hosts` that are stated to be gone, and get only a short time to answer.
-    pub(crate) gone_hosts: Vec<HostName>,
+    pub gone_hosts: Vec<HostName>,
     /// Those of `hosts` whose node's log is read too.
-    pub(crate) logs: Vec<HostName>,
+    pub logs: Vec<HostName>,
     /// The members' hosts, each with the addresses of a new node to which it tries to connect. `hosts` has
     /// that node's host.
-    pub(crate) inbound: BTreeMap<HostName, Vec<(Service, Address)>>,
-    /// The checks to run on this poll. Our driver gathers all their inputs, which replace `hosts` and
+    pub inbound: BTreeMap<HostName, Vec<(Service, Address)>>,
+    /// The checks to run on this poll. The driver gathers all their inputs, which replace `hosts` and
     /// `authority`.
-    pub(crate) checks: Option<Box<Checks>>,
+    pub checks: Option<Box<Checks>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Checks {
+pub(super) struct Checks {
     pub when: When,
     pub request: Request,
     /// The nodes that were stopped gracefully, according to the plan.
@@ -165,7 +126,7 @@ impl Look {
 
 /// An action whose outcome is unknown. The port that started it can check whether it is still running.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Begun {
+pub(super) enum Begun {
     /// For [`DecommissionControl`](crate::ports::DecommissionControl).
     Mark(BegunMark),
     /// For [`NodeLifecycle`](crate::ports::NodeLifecycle).
@@ -174,8 +135,7 @@ pub enum Begun {
 
 /// A request to process a range in a server's replicate queue.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct Nudge {
+pub(super) struct Nudge {
     /// The member through which the request is sent.
     pub via: Gateway,
     /// The node that holds the range's lease.
@@ -187,14 +147,14 @@ pub struct Nudge {
 }
 
 /// The result of a [`Nudge`]: the server's answer, or the error.
-pub type Nudged = Result<Enqueued, (PortErrorKind, String)>;
+pub(super) type Nudged = Result<Enqueued, (PortErrorKind, String)>;
 
 /// The decommission status of nodes, or the error. `Ok(None)` if the port cannot read the status.
-pub type Statuses = Result<Option<Vec<DecommissionStatus>>, String>;
+pub(super) type Statuses = Result<Option<Vec<DecommissionStatus>>, String>;
 
 /// The results of a [`Look`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Looked {
+pub(super) struct Looked {
     /// Replies to the queries, in order.
     pub replies: Vec<Reply>,
     /// Total duration of the scans of the meta ranges.

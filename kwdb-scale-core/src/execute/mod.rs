@@ -2,8 +2,7 @@
 //!
 //! A pure state machine makes every decision. [`Operation`] drives it through the [ports](crate::ports). It
 //! records each action before performing it and the outcome afterwards, so it can be resumed from its journal
-//! at any point. [`step`] offers the same machine to callers who perform its effects themselves.
-//! It cannot run hooks, so each hook of a plan fails there.
+//! at any point.
 
 // Only `io` calls ports or awaits anything. All other modules are pure, and none of them imports it.
 
@@ -25,9 +24,7 @@ pub use crate::journal::{
 pub use crate::ports::Ports;
 pub use aftermath::overlap::Changed;
 pub use aftermath::owed::{Owed, hook_node};
-pub use event::{
-    Begun, EVENT_SCHEMA, Effect, Event, Look, Looked, Nudge, Nudged, Order, Progress, Statuses, WaitReason,
-};
+pub use event::{EVENT_SCHEMA, Progress, WaitReason};
 pub use io::awaited::Awaited;
 pub use io::canceller::Canceller;
 pub use io::compare::Compare;
@@ -42,5 +39,3 @@ pub use io::operation::{EventStream, ExecuteError, Operation};
 pub use io::seeds::{SeedAnswers, SeedRules};
 #[doc(hidden)]
 pub use io::survey::survey;
-pub use machine::step;
-pub use state::State;

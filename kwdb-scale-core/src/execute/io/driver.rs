@@ -21,8 +21,8 @@ use super::inputs::{Caller, check_in_poll};
 use super::perform::{perform_act, perform_poll};
 use super::recorder::Recorder;
 use super::watch::{recommission_through_any, unless_emergency};
-use crate::execute::event::{Effect, Event, Look, Order, Progress};
-use crate::execute::machine::{CompareOrder, Extension, Input, Machine, Output};
+use crate::execute::event::{Look, Order, Progress};
+use crate::execute::machine::{CompareOrder, Extension, Input, Machine, Output, Sleep};
 use crate::execute::moves::requests::Running;
 use crate::installation::Advanced;
 use crate::journal::{Act, ActResult, End};
@@ -135,20 +135,19 @@ impl Driver {
     /// Does the one thing that the state machine has asked for. Returns `Break` when the run has ended, or
     /// when it would have to wait beyond `budget_ends`, the time at which the caller wants control back.
     async fn perform(&mut self, output: Output, budget_ends: Timestamp) -> ControlFlow<Advance> {
-        let is_idle =
-            matches!(output, Output::Yield | Output::AwaitHook | Output::Effect(Effect::Sleep { .. }));
+        let is_idle = matches!(output, Output::Yield | Output::AwaitHook | Output::Sleep(_));
         if is_idle && self.now() >= budget_ends {
             return ControlFlow::Break(Advance::Progress);
         }
 
         match output {
-            Output::Effect(Effect::Record(record)) => self.recorder.push(self.now(), record),
-            Output::Effect(Effect::Notify(progress)) => self.notify(&progress),
-            Output::Effect(Effect::Look(look)) => self.poll(look).await,
-            Output::Effect(Effect::Act(order)) => self.act(&order).await,
-            Output::Effect(Effect::Sleep { until, waiting_for }) => {
+            Output::Record(record) => self.recorder.push(self.now(), record),
+            Output::Notify(progress) => self.notify(&progress),
+            Output::Look(look) => self.poll(look).await,
+            Output::Act(order) => self.act(&order).await,
+            Output::Sleep(Sleep { until, waiting_for }) => {
                 if until <= self.now() || self.requests.has_answers() {
-                    self.report(Input::Event(Event::Woke));
+                    self.report(Input::Woke);
                 } else if until > budget_ends {
                     return ControlFlow::Break(Advance::Waiting { waiting_for, until });
                 } else {
@@ -173,7 +172,7 @@ impl Driver {
             Output::Compare(order) => return self.compare(&order, budget_ends).await,
             Output::Listen => self.report_hook_end_and_requests(),
             Output::MakeWay => self.undo_others().await,
-            Output::Yield => self.report(Input::Event(Event::Woke)),
+            Output::Yield => self.report(Input::Woke),
             Output::End(end) => return ControlFlow::Break(Advance::Ended(end)),
         }
         ControlFlow::Continue(())
@@ -212,7 +211,7 @@ impl Driver {
         }
 
         if let Some(how) = self.canceller.take_cancel() {
-            self.report(Input::Event(Event::Cancel(how)));
+            self.report(Input::Cancel(how));
         } else if self.canceller.take_shutdown() {
             self.report(Input::Shutdown);
         }
@@ -265,14 +264,14 @@ impl Driver {
         // The guard watches the members during a slow poll. If it sees one fail, the poll is abandoned, and
         // the state machine gets the guard's answers instead.
         let polling = unless_emergency(&self.ports, &self.machine, polling)
-            .map(|polled| polled.unwrap_or_else(|answers| Input::Event(Event::Looked(*answers))));
+            .map(|polled| polled.unwrap_or_else(|answers| Input::Looked(*answers)));
         let polling = self.requests.drive_during(polling);
         let mut input = match select(pin!(self.canceller.wait_for_request()), pin!(polling)).await {
             Either::Left(_) => return,
             Either::Right((input, _)) => input,
         };
 
-        if let Input::Event(Event::Looked(looked)) | Input::Checked(looked, _) = &mut input {
+        if let Input::Looked(looked) | Input::Checked(looked, _) = &mut input {
             looked.nudged = self.requests.take_answers();
         }
         self.report(input);
@@ -315,7 +314,7 @@ impl Driver {
         if is_long && let Some(progress) = running.report_if_due(now) {
             self.notify(&progress);
         }
-        self.report(Input::Event(Event::Woke));
+        self.report(Input::Woke);
         if is_long && now >= budget_ends {
             ControlFlow::Break(Advance::Progress)
         } else {
@@ -328,11 +327,9 @@ impl Driver {
     async fn act(&mut self, order: &Order) {
         let (result, unanswered) = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
         let outcome = match result {
-            Ok(result) => Input::Event(Event::Acted(result)),
+            Ok(result) => Input::Acted(result),
             Err(error) if error.tag::<Advanced>().is_some() => Input::Advanced(error),
-            Err(error) => {
-                Input::Event(Event::Acted(ActResult::Failed { kind: error.kind(), message: error.chain() }))
-            }
+            Err(error) => Input::Acted(ActResult::Failed { kind: error.kind(), message: error.chain() }),
         };
 
         self.report(Input::Unanswered(unanswered));
@@ -359,8 +356,8 @@ impl Driver {
         loop {
             match self.machine.next_output(at) {
                 Output::End(end) => return end,
-                Output::Effect(Effect::Notify(progress)) => self.notify(&progress),
-                Output::Effect(Effect::Record(record)) => {
+                Output::Notify(progress) => self.notify(&progress),
+                Output::Record(record) => {
                     let appending = async {
                         self.recorder.push(self.now(), record);
                         self.recorder.flush().await;
@@ -394,7 +391,7 @@ async fn poll_and_check(
     mut look: Look,
 ) -> Input {
     let Some(checks) = look.checks.take() else {
-        return Input::Event(Event::Looked(perform_poll(ports, &look).await));
+        return Input::Looked(perform_poll(ports, &look).await);
     };
 
     // `check_in_poll` inspects the hosts and the CA if the checks need them, so the poll does not.

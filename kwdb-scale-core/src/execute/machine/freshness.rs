@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::io::Output;
 use super::{Machine, Turn};
-use crate::execute::event::{Effect, Look, Looked, Order};
+use crate::execute::event::{Look, Looked, Order};
 use crate::execute::members::roll_call::{self, RollCall};
 use crate::ports::PortErrorKind;
 
@@ -28,7 +28,7 @@ impl Machine {
             self.state.members().into_iter().filter(|member| witnesses.roll_call().has_answered(member.node));
         let look = Look { asks: roll_call::asks(members), ..Look::default() };
         self.state.held_order = Some(order);
-        Output::Effect(Effect::Look(look))
+        Output::Look(look)
     }
 
     /// Decides on an action that was put off because the poll behind it was too old. `looked` is a new roll

@@ -5,9 +5,9 @@ use std::mem;
 use jiff::Timestamp;
 
 use super::io::{Input, Output};
-use super::transition::Transition;
+use super::transition::{Answer, Transition};
 use super::{HookState, Machine, Turn, outage, sight};
-use crate::execute::event::{Effect, Event, Looked, Progress};
+use crate::execute::event::{Looked, Progress};
 use crate::execute::members::late_calls::Call;
 use crate::execute::state::Stage;
 use crate::journal::{Act, ActResult, Cancel, StopReason, Stopped};
@@ -15,23 +15,23 @@ use crate::journal::{Act, ActResult, Cancel, StopReason, Stopped};
 impl Machine {
     pub(in crate::execute) fn handle(&mut self, at: Timestamp, input: Input) {
         // Repeat a failed append as often as the cluster is polled.
-        let is_poll = matches!(input, Input::Event(Event::Looked(_)) | Input::Checked(..));
+        let is_poll = matches!(input, Input::Looked(_) | Input::Checked(..));
         if is_poll && self.permit.may_repeat_append() {
             self.without_permit.push_back(Output::RepeatAppend);
         }
 
         match input {
-            Input::Event(Event::Woke) if self.do_effects_await_store() => self.poll_members_now(at),
-            Input::Event(event @ (Event::Start | Event::Woke)) => {
+            Input::Woke if self.do_effects_await_store() => self.poll_members_now(at),
+            Input::Woke => {
                 self.sleep = None;
-                self.answer = Some(event);
+                self.answer = Some(Answer::Woke);
             }
-            Input::Event(Event::Looked(looked)) => self.accept_poll(at, looked),
+            Input::Looked(looked) => self.accept_poll(at, looked),
             Input::Checked(looked, checked) => {
                 self.accept_poll(at, looked);
                 self.state.checked = Some(checked);
             }
-            Input::Event(Event::Acted(result)) => self.accept_outcome(result),
+            Input::Acted(result) => self.accept_outcome(result),
             Input::Compared(comparison) => self.transition(at).finish_comparison(comparison),
             Input::Unanswered(members) => self.state.late_calls.expect(Call::Recommission, members),
             Input::Advanced(error) => {
@@ -41,10 +41,10 @@ impl Machine {
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
             Input::MadeWay(report) => self.begin_repair(at, report),
 
-            Input::Event(Event::Cancel(Cancel::Leave)) | Input::Shutdown if self.store_outage.is_some() => {
+            Input::Cancel(Cancel::Leave) | Input::Shutdown if self.store_outage.is_some() => {
                 self.give_up_on_store("it was asked to stop while the store was down".to_owned());
             }
-            Input::Event(request @ Event::Cancel(_)) => self.interrupt(at).handle(request),
+            Input::Cancel(how) => self.interrupt(at).cancel(how),
             Input::Shutdown if self.state.ending.halt.is_some() => {}
             Input::Shutdown => self.interrupt(at).shut_down(),
             Input::Pause(when) => self.schedule_pause(when),
@@ -83,7 +83,7 @@ impl Machine {
         } else if self.do_effects_await_store() {
             sight::take_roll_call(&mut self.state, at, &looked);
         } else {
-            self.answer = Some(Event::Looked(looked));
+            self.answer = Some(Answer::Looked(Box::new(looked)));
         }
     }
 
@@ -91,7 +91,7 @@ impl Machine {
     /// could not be written, makes the run end instead.
     fn accept_outcome(&mut self, result: ActResult) {
         if self.permit.are_records_durable() || matches!(result, ActResult::Failed { .. }) {
-            self.answer = Some(Event::Acted(result));
+            self.answer = Some(Answer::Acted(result));
             return;
         }
 
@@ -126,11 +126,11 @@ impl Machine {
         if self.state.held_order.take().is_some() {
             self.refuse_outdated_action();
         }
-        if let Some(outcome @ Event::Acted(_)) = self.answer.take() {
+        if let Some(outcome @ Answer::Acted(_)) = self.answer.take() {
             self.transition(at).handle(outcome);
         }
 
-        self.effects.retain(|effect| matches!(effect, Effect::Record(_) | Effect::Notify(_)));
+        self.effects.retain(|effect| matches!(effect, Output::Record(_) | Output::Notify(_)));
         self.transition(at)
     }
 
@@ -148,13 +148,13 @@ impl Machine {
     fn stop_after_panic(&mut self, at: Timestamp, message: &str) {
         let queued_effects = mem::take(&mut self.effects);
         let has_gap = !self.permit.are_records_durable()
-            || queued_effects.iter().any(|effect| matches!(effect, Effect::Record(_)));
+            || queued_effects.iter().any(|effect| matches!(effect, Output::Record(_)));
 
         // The panic replaces any end that was decided before it.
         self.state.ledger.ended = None;
         self.transition(at).stop(Stopped::new(StopReason::Panicked, format!("a port panicked: {message}")));
         if has_gap {
-            self.effects.retain(|effect| matches!(effect, Effect::Notify(_)));
+            self.effects.retain(|effect| matches!(effect, Output::Notify(_)));
         }
         self.turn = Turn::Close;
     }

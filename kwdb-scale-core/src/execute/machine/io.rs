@@ -1,4 +1,4 @@
-//! The inputs and outputs of the machine. They wrap [`Event`] and [`Effect`], which cannot gain variants.
+//! The inputs and outputs of the machine.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::assess::Assessment;
 use crate::comparison::{Comparison, Effort};
-use crate::execute::event::{Effect, Event, Looked, Progress};
+use crate::execute::event::{Look, Looked, Order, Progress};
 use crate::hook::Hook;
-use crate::journal::End;
+use crate::journal::{ActResult, Cancel, End, Record};
 use crate::observation::Observation;
 use crate::ports::PortError;
 use crate::topology::{Address, NodeId, RangeId};
@@ -16,14 +16,19 @@ use crate::topology::{Address, NodeId, RangeId};
 /// Something that the driver reports.
 #[derive(Debug)]
 pub(in crate::execute) enum Input {
-    Event(Event),
+    Looked(Looked),
     /// The results of a poll, with the inputs and the findings of its checks.
     Checked(Looked, Box<(Observation, Assessment)>),
     Compared(Comparison),
+    Acted(ActResult),
+    /// A sleep has ended.
+    Woke,
     /// The guard's recommission was also sent to these members, which have not answered.
     Unanswered(Vec<NodeId>),
     /// The action has failed, but has done a part of its work for good.
     Advanced(PortError),
+    /// The caller asks to stop or undo the operation.
+    Cancel(Cancel),
     /// The caller asks for a pause at this time.
     Pause(Timestamp),
     Shutdown,
@@ -37,10 +42,20 @@ pub(in crate::execute) enum Input {
     Panicked(String),
 }
 
+/// A task for the driver.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "there is one at a time")]
+#[expect(clippy::large_enum_variant, reason = "only a few are queued at a time")]
 pub(in crate::execute) enum Output {
-    Effect(Effect),
+    /// Append a record to the journal, in the background.
+    Record(Record),
+    /// Report progress to the caller.
+    Notify(Progress),
+    /// Poll the cluster and the hosts. Then report [`Input::Looked`], or [`Input::Checked`] if it has checks.
+    Look(Look),
+    /// Perform an action. Then report [`Input::Acted`] or [`Input::Advanced`].
+    Act(Box<Order>),
+    /// Wait. Then report [`Input::Woke`].
+    Sleep(Sleep),
     /// Wait until all records are durable, or until one is older than `patience`. Then report
     /// [`Input::Journal`] and [`Input::Lease`].
     Sync {
@@ -59,11 +74,17 @@ pub(in crate::execute) enum Output {
     /// Undo the operations that block a repair. Then report [`Input::MadeWay`].
     MakeWay,
     /// Begin or continue to compare the rows of time-series replicas. Then report [`Input::Compared`], or
-    /// [`Event::Woke`] if a request of the caller, the time of a pause or the end of a slice comes first.
+    /// [`Input::Woke`] if a request of the caller, the time of a pause or the end of a slice comes first.
     Compare(CompareOrder),
-    /// Let other work run if the budget is used up. Then report [`Event::Woke`].
+    /// Let other work run if the budget is used up. Then report [`Input::Woke`].
     Yield,
     End(End),
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::execute) struct Sleep {
+    pub until: Timestamp,
+    pub waiting_for: String,
 }
 
 #[derive(Clone, Debug)]

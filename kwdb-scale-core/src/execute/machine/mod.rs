@@ -4,7 +4,6 @@
 //! [`Machine::handle`]. Inside, a [`Transition`] changes the state and queues effects, and the machine
 //! releases them one by one, as far as the [`Permit`] allows.
 
-mod adapter;
 mod exit;
 mod freshness;
 mod inputs;
@@ -24,7 +23,7 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 
-use super::event::{Effect, Event, Looked, Nudged, Order, Progress};
+use super::event::{Looked, Nudged, Order, Progress};
 use super::members::roll_call::RollCall;
 use super::state::ending::Course;
 use super::state::{Stage, State};
@@ -33,11 +32,10 @@ use crate::observation::{Observation, Reply};
 use crate::plan::{Plan, Step};
 use crate::request::NodeRef;
 use crate::topology::{Gateway, RangeId};
-pub use adapter::step;
-pub(super) use io::{CompareOrder, Extension, Input, JournalState, Output};
+pub(super) use io::{CompareOrder, Extension, Input, JournalState, Output, Sleep};
 use outage::Outage;
 use permit::{Permit, Urgency};
-use transition::Transition;
+use transition::{Answer, Transition};
 
 /// The state of a run. Its fields are private, so that the driver cannot change it.
 #[derive(Debug)]
@@ -48,12 +46,12 @@ pub(super) struct Machine {
     store_outage: Option<Outage>,
     /// Outputs that need neither the journal nor the lock. They come before all others.
     without_permit: VecDeque<Output>,
-    /// The effects that are decided, and not released yet.
-    effects: VecDeque<Effect>,
+    /// The outputs that transitions have queued, and that the permit has not released yet.
+    effects: VecDeque<Output>,
     /// The answer to the last effect. The journal, the lock and the caller are heard before it.
-    answer: Option<Event>,
-    /// The [`Effect::Sleep`] that is under way. It is output again until it is answered.
-    sleep: Option<Effect>,
+    answer: Option<Answer>,
+    /// The sleep that is under way. It is output again until it is answered.
+    sleep: Option<Sleep>,
     /// The answers to requests for moves, which must survive a poll that is discarded.
     nudged: Vec<(RangeId, Nudged)>,
     /// The state of the first hook in the queue of the run.
@@ -100,22 +98,18 @@ enum HookState {
 impl Machine {
     pub(super) fn begin(plan: Plan) -> Self {
         let record = Record::Begun { plan: Box::new(plan.clone()) };
-        Self { effects: [Effect::Record(record)].into(), ..Self::resume(Ledger::new(plan)) }
+        Self { effects: [Output::Record(record)].into(), ..Self::resume(Ledger::new(plan)) }
     }
 
     pub(super) fn resume(ledger: Ledger) -> Self {
-        Self { answer: Some(Event::Start), ..Self::with_state(State::resume(ledger)) }
-    }
-
-    fn with_state(state: State) -> Self {
         Self {
-            state,
+            state: State::resume(ledger),
             turn: Turn::Sync,
             permit: Permit::default(),
             store_outage: None,
             without_permit: VecDeque::new(),
             effects: VecDeque::new(),
-            answer: None,
+            answer: Some(Answer::Start),
             sleep: None,
             nudged: Vec::new(),
             hook: HookState::NotStarted,
@@ -151,12 +145,12 @@ impl Machine {
     }
 
     pub(super) fn ignore_streams(&mut self) {
-        self.state.record(Record::StreamsIgnored, &mut self.effects);
+        self.record(Record::StreamsIgnored);
     }
 
     /// Turns the run into an undo, so that dead nodes can be removed.
     pub(super) fn give_way(&mut self) {
-        self.state.record(Record::GaveWay, &mut self.effects);
+        self.record(Record::GaveWay);
         self.state.stage = Stage::Undo;
         self.state.ending.course = Course::GiveWay;
     }
@@ -226,14 +220,18 @@ impl Machine {
         Transition { state: &mut self.state, at, effects: &mut self.effects }
     }
 
+    fn record(&mut self, record: Record) {
+        self.effects.extend(self.state.apply(record).map(Output::Record));
+    }
+
     fn notify_now(&mut self, progress: Progress) {
-        self.without_permit.push_back(Output::Effect(Effect::Notify(progress)));
+        self.without_permit.push_back(Output::Notify(progress));
     }
 
     /// Returns `true` if the queued effects must wait for the end of an outage.
     fn do_effects_await_store(&self) -> bool {
         let needs_store =
-            self.effects.iter().any(|effect| matches!(effect, Effect::Record(_) | Effect::Act(_)));
+            self.effects.iter().any(|effect| matches!(effect, Output::Record(_) | Output::Act(_)));
         self.store_outage.is_some() && (needs_store || self.state.has_ended())
     }
 
@@ -243,7 +241,7 @@ impl Machine {
 
     fn queued_action(&self) -> Option<&Act> {
         self.effects.iter().find_map(|effect| match effect {
-            Effect::Act(order) => Some(&order.act),
+            Output::Act(order) => Some(&order.act),
             _ => None,
         })
     }

@@ -4,10 +4,11 @@ use std::mem;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::io::{CompareOrder, JournalState, Output};
+use super::io::{CompareOrder, JournalState, Output, Sleep};
 use super::permit::Urgency;
+use super::transition::Answer;
 use super::{HookState, Machine, Turn, outage};
-use crate::execute::event::{Effect, Event, Look, Order, Progress};
+use crate::execute::event::{Look, Order, Progress};
 use crate::execute::state::Stage;
 use crate::hook::Hook;
 use crate::journal::Act;
@@ -66,7 +67,7 @@ impl Machine {
         let purpose = if self.state.ending.is_pausing() { ", for the pause that is due" } else { "" };
         let waiting_for = format!("the store to return{purpose}");
         if at < outage.next_poll {
-            return Some(Output::Effect(Effect::Sleep { until: outage.next_poll, waiting_for }));
+            return Some(Output::Sleep(Sleep { until: outage.next_poll, waiting_for }));
         }
 
         let until = later(at, self.state.policy().poll);
@@ -75,28 +76,28 @@ impl Machine {
 
         let mut look = Look::default();
         outage::add_liveness_queries(&self.state, at, &mut look);
-        Some(Output::Effect(Effect::Look(look)))
+        Some(Output::Look(look))
     }
 
-    /// Turns the next queued effect into an output. Returns `None` for a sleep, which is put aside until the
+    /// Releases the next queued effect. Returns `None` for a sleep, which is put aside until the
     /// driver has checked for requests of the caller.
     fn release_next_effect(&mut self, at: Timestamp) -> Option<Output> {
         match self.effects.pop_front() {
-            Some(Effect::Look(look)) => Some(self.release_poll(at, look)),
-            Some(Effect::Act(order)) => Some(self.release_action(order)),
-            Some(record @ Effect::Record(_)) => {
+            Some(Output::Look(look)) => Some(self.release_poll(at, look)),
+            Some(Output::Act(order)) => Some(self.release_action(order)),
+            Some(record @ Output::Record(_)) => {
                 // The journal is behind until this record is written. An earlier failure must not be
                 // overwritten.
                 if self.permit.are_records_durable() {
                     self.permit.journal = JournalState::Behind;
                 }
-                Some(Output::Effect(record))
+                Some(record)
             }
-            Some(event @ Effect::Notify(_)) => Some(Output::Effect(event)),
-            Some(sleep @ Effect::Sleep { .. }) => {
+            Some(Output::Sleep(sleep)) => {
                 self.sleep = Some(sleep);
                 None
             }
+            Some(other) => Some(other),
             None if self.state.has_ended() => self.close(),
             None => Some(self.listen_to_caller()),
         }
@@ -108,7 +109,7 @@ impl Machine {
         // The first poll of a repair's steps has to wait until the operations that block it are undone.
         if self.state.stage == Stage::Step && self.must_make_way {
             self.must_make_way = false;
-            self.effects.push_front(Effect::Look(look));
+            self.effects.push_front(Output::Look(look));
             return Output::MakeWay;
         }
 
@@ -122,7 +123,7 @@ impl Machine {
         if self.permit.is_poll_stale() {
             look.nudges.clear();
         }
-        Output::Effect(Effect::Look(look))
+        Output::Look(look)
     }
 
     /// Tells the driver to extend the lock's lease by the action's time limit, and keeps the action until
@@ -154,7 +155,7 @@ impl Machine {
             self.state.stops.begin(node);
         }
         self.ledger_before_action = None;
-        Output::Effect(Effect::Act(order))
+        Output::Act(order)
     }
 
     fn begin_hook(&mut self) -> Option<Output> {
@@ -194,7 +195,7 @@ impl Machine {
         Some(match &self.sleep {
             // Do not sleep on the clock: a virtual one would race ahead of a hook that takes real time.
             Some(_) if self.state.hooks.is_awaited() && self.hook == HookState::Running => Output::AwaitHook,
-            Some(sleep) => Output::Effect(sleep.clone()),
+            Some(sleep) => Output::Sleep(sleep.clone()),
             None => self.due_comparison(at).unwrap_or(Output::Yield),
         })
     }
@@ -224,7 +225,7 @@ impl Machine {
     }
 
     fn may_begin_pending_undo(&self) -> bool {
-        let has_unrecorded_outcome = matches!(self.answer, Some(Event::Acted(_)));
+        let has_unrecorded_outcome = matches!(self.answer, Some(Answer::Acted(_)));
         self.state.is_undo_pending()
             && self.permit.are_records_durable()
             && !self.permit.is_lease_expired()
@@ -234,9 +235,9 @@ impl Machine {
     /// Passes the result of the last poll, action or sleep to the current step. If the step queues an action,
     /// keeps a copy of the earlier ledger, so that a run which fails before the action begins does not report
     /// it.
-    fn evaluate_answer(&mut self, at: Timestamp, mut answer: Event) {
+    fn evaluate_answer(&mut self, at: Timestamp, mut answer: Answer) {
         // Add the answers to nudges. They were kept apart, so that a discarded poll does not lose them.
-        if let Event::Looked(looked) = &mut answer {
+        if let Answer::Looked(looked) = &mut answer {
             looked.nudged = mem::take(&mut self.nudged);
         }
 
@@ -248,9 +249,6 @@ impl Machine {
     /// Returns the remaining effects of a run that has ended, one at each call, and then its end.
     fn close(&mut self) -> Option<Output> {
         self.turn = Turn::Close;
-        match self.effects.pop_front() {
-            Some(effect) => Some(Output::Effect(effect)),
-            None => self.state.ledger.ended.clone().map(Output::End),
-        }
+        self.effects.pop_front().or_else(|| self.state.ledger.ended.clone().map(Output::End))
     }
 }

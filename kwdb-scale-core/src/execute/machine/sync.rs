@@ -4,11 +4,12 @@ use std::mem;
 
 use jiff::Timestamp;
 
-use super::io::Extension;
+use super::io::{Extension, Output};
 use super::outage::{self, Outage};
 use super::permit::{Failure, Urgency, WATCH_THE_OTHER};
+use super::transition::Answer;
 use super::{Machine, Turn};
-use crate::execute::event::{Effect, Event, Order, Progress};
+use crate::execute::event::{Order, Progress};
 use crate::execute::report::summary;
 use crate::execute::report::warnings;
 use crate::execute::state::Stage;
@@ -102,7 +103,7 @@ impl Machine {
         let Some(outage) = self.store_outage.take() else { return };
         self.state.timers.excuse_outage(outage.since, at);
         // Discard a pending poll, whose facts must not lead to an action after the outage.
-        self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
+        self.answer.take_if(|answer| matches!(answer, Answer::Looked(_)));
 
         // Drop the hooks that waited for the store. The step decides on them again, because a pause may have
         // fallen due since.
@@ -168,7 +169,7 @@ impl Machine {
 
     pub(super) fn refuse_action(&mut self, kind: PortErrorKind, message: String) {
         self.turn = Turn::Sync;
-        self.answer = Some(Event::Acted(ActResult::Failed { kind, message }));
+        self.answer = Some(Answer::Acted(ActResult::Failed { kind, message }));
     }
 
     /// Ends the run for a failure of the journal or the lock. An action that was only queued is not reported.
@@ -225,7 +226,7 @@ impl Machine {
         }
         let end = summary::with_evidence(&self.state, stopped);
 
-        self.effects = [Effect::Notify(Progress::Ended { end: end.clone() })].into();
+        self.effects = [Output::Notify(Progress::Ended { end: end.clone() })].into();
         self.state.ledger.ended = Some(end);
         self.turn = Turn::Close;
     }

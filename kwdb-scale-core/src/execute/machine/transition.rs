@@ -8,11 +8,12 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 
+use super::io::{Output, Sleep};
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
 use crate::comparison::{Comparison, Crash};
-use crate::execute::event::{Effect, Event, Look, Looked, Order, Progress, WaitReason};
+use crate::execute::event::{Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
 use crate::execute::report::summary;
@@ -39,23 +40,43 @@ use crate::warning::{Warning, WarningKind};
 pub(super) struct Transition<'a> {
     pub state: &'a mut State,
     pub at: Timestamp,
-    pub effects: &'a mut VecDeque<Effect>,
+    pub effects: &'a mut VecDeque<Output>,
+}
+
+/// The result of the last poll, action or sleep, on which the current step decides.
+#[derive(Debug)]
+pub(super) enum Answer {
+    /// The run has only just begun.
+    Start,
+    Woke,
+    Looked(Box<Looked>),
+    Acted(ActResult),
 }
 
 impl Transition<'_> {
-    pub(super) fn handle(&mut self, event: Event) {
+    pub(super) fn handle(&mut self, answer: Answer) {
         if self.state.has_ended() {
             return;
         }
 
         self.accept_due_pause();
-        match event {
-            Event::Start => self.begin(self.state.stage),
-            Event::Woke => self.wake(),
-            Event::Looked(looked) => self.evaluate_poll(&looked),
-            Event::Acted(result) => self.finish_action(result),
-            Event::Cancel(Cancel::Leave) => self.request_halt(Halt::Stop),
-            Event::Cancel(Cancel::Undo) => self.undo(),
+        match answer {
+            Answer::Start => self.begin(self.state.stage),
+            Answer::Woke => self.wake(),
+            Answer::Looked(looked) => self.evaluate_poll(&looked),
+            Answer::Acted(result) => self.finish_action(result),
+        }
+    }
+
+    pub(super) fn cancel(&mut self, how: Cancel) {
+        if self.state.has_ended() {
+            return;
+        }
+
+        self.accept_due_pause();
+        match how {
+            Cancel::Leave => self.request_halt(Halt::Stop),
+            Cancel::Undo => self.undo(),
         }
     }
 
@@ -159,7 +180,7 @@ impl Transition<'_> {
         }
 
         let asks = roll_call::asks(self.state.gateways(self.at));
-        self.effects.push_back(Effect::Look(Look { asks, ..Look::default() }));
+        self.effects.push_back(Output::Look(Look { asks, ..Look::default() }));
     }
 
     /// Queues the next poll of the current stage, or ends the operation if no step is left.
@@ -207,7 +228,7 @@ impl Transition<'_> {
             Query::Abandoned | Query::Moves { .. } | Query::Blocks(_) => 5,
             _ => 1,
         });
-        self.effects.push_back(Effect::Look(look));
+        self.effects.push_back(Output::Look(look));
     }
 
     /// Updates the state from a poll, and follows the step's verdict unless an undo, a stop or a pause takes
@@ -321,7 +342,7 @@ impl Transition<'_> {
         let verdict = exit::clear_the_way(&mut ctx, verdict);
 
         self.state.work = work;
-        self.effects.extend(events.into_iter().map(Effect::Notify));
+        self.effects.extend(events.into_iter().map(Output::Notify));
         for record in records {
             self.record(record);
         }
@@ -412,7 +433,7 @@ impl Transition<'_> {
 
     fn sleep(&mut self, until: Timestamp, waiting_for: String) {
         self.notify(Progress::Waiting { waiting_for: waiting_for.clone(), until });
-        self.effects.push_back(Effect::Sleep { until, waiting_for });
+        self.effects.push_back(Output::Sleep(Sleep { until, waiting_for }));
     }
 
     /// Goes back to the checks at the start of the run (the preflight), because the cluster has health
@@ -463,7 +484,7 @@ impl Transition<'_> {
         self.state.notes.change_wait_reason(None);
         self.state.timers.begin_action(order.via.clone());
         self.notify(Progress::Acting { act });
-        self.effects.push_back(Effect::Act(Box::new(order)));
+        self.effects.push_back(Output::Act(Box::new(order)));
     }
 
     /// Completes an action with what the driver needs to perform it: its gateway, its deadline, and the node
@@ -713,7 +734,7 @@ impl Transition<'_> {
     }
 
     fn record(&mut self, record: Record) {
-        self.state.record(record, self.effects);
+        self.effects.extend(self.state.apply(record).map(Output::Record));
     }
 
     fn note(&mut self, text: String) {
@@ -721,7 +742,7 @@ impl Transition<'_> {
     }
 
     fn warn(&mut self, warning: Warning) {
-        self.effects.extend(Progress::from_warning(warning).map(Effect::Notify));
+        self.effects.extend(Progress::from_warning(warning).map(Output::Notify));
     }
 
     /// Sends warnings that the result of the operation describes.
@@ -732,6 +753,6 @@ impl Transition<'_> {
     }
 
     fn notify(&mut self, progress: Progress) {
-        self.effects.push_back(Effect::Notify(progress));
+        self.effects.push_back(Output::Notify(progress));
     }
 }

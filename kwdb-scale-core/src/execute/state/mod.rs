@@ -14,7 +14,7 @@ mod stops;
 mod timers;
 pub(super) mod work;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -34,7 +34,7 @@ pub(super) use self::stops::Down;
 use self::stops::Stops;
 use self::timers::Timers;
 use self::work::{Undoing, Work};
-use super::event::{Effect, Order};
+use super::event::Order;
 use super::guard::{Input, Phase, Sighting, Timing};
 use super::members::late_calls::LateCalls;
 use super::members::roll_call::RollCall;
@@ -47,16 +47,16 @@ use crate::comparison::Effort;
 use crate::fact::Fact;
 use crate::journal::{End, Ledger, Record, StopReason, Stopped};
 use crate::observation::Observation;
-use crate::plan::{Plan, Step};
+use crate::plan::Step;
 use crate::policy::Policy;
 use crate::ports::{Gateway, StopNode};
 use crate::topology::NodeId;
 
-/// The state of an operation, for [`step`](super::step).
+/// The state of an operation.
 #[derive(Clone, Debug, PartialEq)]
-pub struct State {
+pub(super) struct State {
     /// The durable part, which replaying the journal restores.
-    pub ledger: Ledger,
+    pub(super) ledger: Ledger,
     pub(super) stage: Stage,
     pub(super) ending: Ending,
     pub(super) work: Work,
@@ -134,13 +134,8 @@ impl Stage {
 }
 
 impl State {
-    /// Creates the state of a new operation.
-    pub fn new(plan: Plan) -> Self {
-        Self::resume(Ledger::new(plan))
-    }
-
     /// Creates the state of an operation from its replayed journal.
-    pub fn resume(ledger: Ledger) -> Self {
+    pub(super) fn resume(ledger: Ledger) -> Self {
         let ending = Ending::from_ledger(&ledger);
         let stage = Stage::at_resume(&ledger, ending);
 
@@ -358,16 +353,16 @@ impl State {
         self.notes.change_wait_reason(None);
     }
 
-    /// Applies a record to the ledger and the guard, and queues it for the journal.
-    pub(super) fn record(&mut self, record: Record, effects: &mut VecDeque<Effect>) {
+    /// Applies a record to the ledger and the guard, and returns it if it is to be journalled.
+    pub(super) fn apply(&mut self, record: Record) -> Option<Record> {
         // The state machine produces its records in order, so only a bug can make this fail. Stop the
         // operation in that case.
         if let Err(e) = self.ledger.apply(&record) {
             self.ledger.ended = Some(End::Stopped(Stopped::new(StopReason::Journal, e.to_string())));
-            return;
+            return None;
         }
         self.guard.advance(Input::Recorded { is_recommissioned: !self.ledger.withdrawn.is_empty() });
-        effects.push_back(Effect::Record(record));
+        Some(record)
     }
 }
 

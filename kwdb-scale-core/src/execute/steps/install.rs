@@ -50,10 +50,12 @@ pub(super) fn checks(ledger: &Ledger, host: &HostName) -> Option<Checks> {
 }
 
 pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
+    checks(&ctx.state.ledger, host)?;
+    let Some(assessment) = ctx.assessment.take() else { return Some(Verdict::Again) };
+
     let plan = ctx.plan();
-    let findings = ctx.assess(&checks(&ctx.state.ledger, host)?).findings;
     let (refusals, warnings): (Vec<_>, Vec<_>) =
-        findings.into_iter().partition(|finding| finding.severity == Severity::Refuse);
+        assessment.findings.into_iter().partition(|finding| finding.severity == Severity::Refuse);
     for warning in warnings.iter().filter(|warning| !plan.findings.contains(warning)) {
         ctx.note(warning.to_string());
         if warning.severity == Severity::Warn {

@@ -15,13 +15,13 @@ mod world;
 
 use std::num::NonZeroU32;
 
-use crate::execute::{Act, ActResult, Cancel, Effect, End, Event, Ledger, Record, State, StopReason, step};
+use crate::execute::{Act, ActResult, End, Ledger, Record, StopReason};
 use crate::hook::Hook;
 use crate::plan::Plan;
 use crate::ports::{Enqueued, PortErrorKind};
 use crate::request::{Goal, NodeRef, Options, Pace};
 use crate::topology::NodeId;
-use run::{ActFilter, Mishap, Run};
+use run::{ActFilter, AfterCrash, Mishap, Run};
 use world::{Queue, World, address, host, make_plan, make_plan_at, make_plan_with};
 
 fn scale_in_of(nodes: &[u32]) -> Goal {
@@ -39,42 +39,6 @@ fn stop_reason(end: &End) -> Option<StopReason> {
         End::Stopped(stopped) => Some(stopped.reason),
         End::Done(_) | End::Undone(_) => None,
     }
-}
-
-/// Runs a plan through the public [`step`]. Returns its records, and what it waited for after its last
-/// action.
-fn run_with_step(mut world: World, plan: Plan, before_action: fn(&mut World)) -> (Vec<Record>, Vec<String>) {
-    let mut state = State::new(plan);
-    let mut next = Some(Event::Start);
-    let mut records = Vec::new();
-    let mut waits = Vec::new();
-
-    while let Some(event) = next.take() {
-        assert!(waits.len() < 1000, "the run does not end");
-        let effects;
-        (state, effects) = step(&state, world.now, event);
-
-        for effect in effects {
-            assert!(next.is_none(), "an effect follows one that waits for an event");
-            match effect {
-                Effect::Record(record) => records.push(record),
-                Effect::Notify(_) => {}
-                Effect::Look(look) => next = Some(Event::Looked(world.answer(&look))),
-                Effect::Act(order) => {
-                    waits.clear();
-                    before_action(&mut world);
-                    next = Some(Event::Acted(world.act(&order)));
-                }
-                Effect::Sleep { until, waiting_for } => {
-                    waits.push(waiting_for);
-                    world.now = until;
-                    world.allocate();
-                    next = Some(Event::Woke);
-                }
-            }
-        }
-    }
-    (records, waits)
 }
 
 struct LeavingNodes<'a>(&'a [u32]);
@@ -327,10 +291,11 @@ fn first_wait_message_of_an_outage_names_its_possible_causes() {
     world.does_allocator_run = false;
 
     // The only action is the start of the new node. At that moment, all four nodes stop answering.
-    let before_action = |world: &mut World| world.silent.extend(1..=4);
-    let (_, waits_after_the_start) = run_with_step(world, plan, before_action);
+    let mut run = Run::new(world, plan);
+    run.before_action = |world| world.silent.extend(1..=4);
+    let (world, _, _) = run.run_to_end();
 
-    let message = &waits_after_the_start[0];
+    let message = world.first_wait.unwrap();
     assert!(message.contains("a member to answer: none has since"), "{message}");
     assert!(message.contains("this machine may be cut off"), "{message}");
     assert!(message.contains(address(&host(1)).as_str()), "it must quote a member's error: {message}");
@@ -543,31 +508,4 @@ fn wait_for_a_command_that_cannot_be_checked_does_not_time_the_undo_out() {
 
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
-}
-
-const NO_DISTURBANCE: fn(&mut World) = |_| {};
-
-/// A caller can drive an operation itself, by calling the public function `step` in a loop.
-#[test]
-fn step_function_writes_the_same_records_as_the_executor() {
-    let world = World::new(4);
-    let plan = make_plan(&world, scale_in_of(&[4]));
-
-    let (_, _, records_of_executor) = Run::new(world.clone(), plan.clone()).run_to_end();
-    let (records_of_step, _) = run_with_step(world, plan, NO_DISTURBANCE);
-
-    // Only the first record is missing: `step` does not write `Begun`.
-    assert_eq!(records_of_step, records_of_executor[1..]);
-}
-
-/// A caller can drive an operation with the public function `step`, but that has no way to run a hook.
-#[test]
-fn step_function_stops_the_operation_at_a_hook() {
-    let world = World::new(4);
-    let plan = make_plan(&world, with_hooks(scale_in_of(&[4])));
-
-    let (records, _) = run_with_step(world, plan, NO_DISTURBANCE);
-
-    let Some(Record::Ended { end }) = records.last() else { panic!("{records:?}") };
-    assert_eq!(stop_reason(end), Some(StopReason::Hook));
 }

@@ -11,8 +11,8 @@ enum Host {
 }
 
 /// Runs a scale-in of node 4, which has a service manager. The executor is killed during the stop, and
-/// resumes with the event `next`.
-fn killed_in_stop(next: Event, leaving_host: Host) -> (World, End, Vec<Record>) {
+/// continues as `next` says.
+fn killed_in_stop(next: AfterCrash, leaving_host: Host) -> (World, End, Vec<Record>) {
     let mut world = World::new(4);
     world.has_service_manager = true;
     world.are_hosts_unreachable = leaving_host == Host::Unreachable;
@@ -22,13 +22,10 @@ fn killed_in_stop(next: Event, leaving_host: Host) -> (World, End, Vec<Record>) 
     run.run_to_end()
 }
 
-const RESUME: Event = Event::Start;
-const UNDO: Event = Event::Cancel(Cancel::Undo);
-
 /// The executor is killed after node 4 has exited, but before its service is disabled.
 #[test]
 fn resume_disables_the_service_after_a_crash_during_the_stop() {
-    let (world, end, _) = killed_in_stop(RESUME, Host::Reachable);
+    let (world, end, _) = killed_in_stop(AfterCrash::Resume, Host::Reachable);
     assert!(matches!(end, End::Done(_)), "{end:?}");
     // This also asserts that the service is disabled.
     assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
@@ -37,7 +34,7 @@ fn resume_disables_the_service_after_a_crash_during_the_stop() {
 /// Node 4 has already exited. An undo cannot bring it back, and so completes its removal.
 #[test]
 fn undo_disables_the_service_after_a_crash_during_the_stop() {
-    let (world, end, _) = killed_in_stop(UNDO, Host::Reachable);
+    let (world, end, _) = killed_in_stop(AfterCrash::Undo, Host::Reachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(notes[0].ends_with("stays marked and leaves"), "{notes:?}");
     assert!(world.disabled.contains(&4), "the service of node 4 must be disabled");
@@ -46,7 +43,7 @@ fn undo_disables_the_service_after_a_crash_during_the_stop() {
 /// Node 4 has exited, but its service is still enabled. The resume repeats the stop command on host h4.
 #[test]
 fn resume_gives_up_if_the_service_cannot_be_disabled() {
-    let (_, end, _) = killed_in_stop(RESUME, Host::Unreachable);
+    let (_, end, _) = killed_in_stop(AfterCrash::Resume, Host::Unreachable);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert!(stopped.message.contains("stopping h4 (node 4)"), "{stopped:?}");
 }
@@ -54,7 +51,7 @@ fn resume_gives_up_if_the_service_cannot_be_disabled() {
 /// Node 4 has exited, but its service is still enabled. Its host h4 gives "no answer in time".
 #[test]
 fn undo_finishes_with_a_warning_if_the_service_cannot_be_disabled() {
-    let (_, end, _) = killed_in_stop(UNDO, Host::Unreachable);
+    let (_, end, _) = killed_in_stop(AfterCrash::Undo, Host::Unreachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(notes[0].contains("something may start node 4 again on host h4"), "{notes:?}");
     assert!(notes[0].contains("no answer in time"), "{notes:?}");

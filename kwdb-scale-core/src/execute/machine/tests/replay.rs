@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::execute::guard::may_be_live;
+use crate::execute::state::State;
 use crate::journal::Purpose;
 
 const NODE: NodeId = NodeId(4);
@@ -85,7 +86,7 @@ fn repeated_change_of_a_setting_saves_someone_elses_value_for_restoring() {
 
 #[test]
 fn leaving_node_counts_as_possibly_live_before_the_first_poll() {
-    let before_the_first_poll = State::new(scale_in());
+    let before_the_first_poll = State::resume(Ledger::new(scale_in()));
     let no_answers = before_the_first_poll.witnesses.roll_call();
 
     assert!(may_be_live(&before_the_first_poll.roster, no_answers, NODE));

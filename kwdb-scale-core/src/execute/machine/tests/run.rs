@@ -9,10 +9,9 @@ use super::store::{Store, Trouble};
 use super::world::{Queue, World, address, host};
 use crate::assess::run_checks;
 use crate::details::Details;
-use crate::execute::machine::{Input, Machine, Output};
-use crate::execute::{
-    Act, ActResult, Cancel, Effect, End, Event, Ledger, Look, Order, Progress, Record, StopReason,
-};
+use crate::execute::event::{Look, Order};
+use crate::execute::machine::{Input, Machine, Output, Sleep};
+use crate::execute::{Act, ActResult, Cancel, End, Ledger, Progress, Record, StopReason};
 use crate::plan::Plan;
 use crate::ports::PortErrorKind;
 use crate::topology::NodeId;
@@ -56,6 +55,12 @@ pub(super) enum Cut {
     ForEver,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum AfterCrash {
+    Resume,
+    Undo,
+}
+
 pub(super) type ActFilter = fn(&Act) -> bool;
 
 pub(super) struct Run {
@@ -77,8 +82,9 @@ pub(super) struct Run {
     /// If set, the first leaving node is cut off once it is empty.
     pub cut_when_empty: Option<Cut>,
     /// If set, the executor is killed in the first stop, after the process has ended but before its owner is
-    /// disabled. It resumes with this event.
-    pub killed_in_stop: Option<Event>,
+    /// disabled.
+    pub killed_in_stop: Option<AfterCrash>,
+    pub before_action: fn(&mut World),
     /// The caller asks for a pause as soon as the machine waits for the store.
     pub pauses_in_outage: bool,
     /// Another process takes the lock during a recommission.
@@ -109,6 +115,7 @@ impl Run {
             unreachable_until: None,
             cut_when_empty: None,
             killed_in_stop: None,
+            before_action: |_| {},
             pauses_in_outage: false,
             is_taken_over_in_recommission: false,
             was_store_in_trouble: false,
@@ -193,8 +200,8 @@ impl Run {
         self.machine.handle(self.world.now, input);
     }
 
-    fn ask(&mut self, request: Event) {
-        self.requests.push_back(Input::Event(request));
+    fn ask(&mut self, how: Cancel) {
+        self.requests.push_back(Input::Cancel(how));
     }
 
     /// Replaces the machine with one that knows only the durable records, as after a crash.
@@ -253,9 +260,9 @@ impl Run {
             Mishap::FailNextAct => self.fails_next_act = true,
             Mishap::CrashAndResume => self.resume(),
             Mishap::CrashInNextActThenUndo(seconds) => self.orphan = Some(*seconds),
-            Mishap::CancelLeave => self.ask(Event::Cancel(Cancel::Leave)),
+            Mishap::CancelLeave => self.ask(Cancel::Leave),
             Mishap::Queue(queue) => self.world.queue = queue.clone(),
-            Mishap::RequestUndo => self.ask(Event::Cancel(Cancel::Undo)),
+            Mishap::RequestUndo => self.ask(Cancel::Undo),
             Mishap::Shutdown => self.requests.push_back(Input::Shutdown),
             Mishap::Pause(seconds) => {
                 self.requests
@@ -279,27 +286,26 @@ impl Run {
             let now = self.world.now;
             match self.machine.next_output(now) {
                 Output::Compare(_) => panic!("this cluster has no time-series range"),
-                Output::Effect(Effect::Record(record)) => self.store.append(record, now),
-                Output::Effect(Effect::Notify(Progress::Detail { text })) => self.world.details.push(text),
-                Output::Effect(Effect::Notify(_)) | Output::ShortenLease | Output::MakeWay => {}
-                Output::Effect(Effect::Look(look)) => {
-                    self.poll(&look, script.next().unwrap_or(&Mishap::Nothing))
-                }
-                Output::Effect(Effect::Act(order)) => {
+                Output::Record(record) => self.store.append(record, now),
+                Output::Notify(Progress::Detail { text }) => self.world.details.push(text),
+                Output::Notify(_) | Output::ShortenLease | Output::MakeWay => {}
+                Output::Look(look) => self.poll(&look, script.next().unwrap_or(&Mishap::Nothing)),
+                Output::Act(order) => {
                     let is_recommission = matches!(order.act, Act::Recommission { .. });
                     self.act(*order);
                     if is_recommission && self.is_taken_over_in_recommission {
                         self.store.suffer(Trouble::LockIsTaken, now);
                     }
                 }
-                Output::Effect(Effect::Sleep { until, waiting_for }) => {
+                Output::Sleep(Sleep { until, waiting_for }) => {
+                    self.world.first_wait.get_or_insert_with(|| waiting_for.clone());
                     last_wait = waiting_for;
                     self.world.now = until.max(now);
                     self.world.catch_up();
                     self.world.allocate();
-                    self.report(Input::Event(Event::Woke));
+                    self.report(Input::Woke);
                 }
-                Output::Yield => self.report(Input::Event(Event::Woke)),
+                Output::Yield => self.report(Input::Woke),
                 Output::Listen => self.listen(),
 
                 Output::Sync { patience } => {
@@ -377,7 +383,7 @@ impl Run {
         self.seen = Some(self.world.clone());
         let looked = self.world.answer(look);
         let Some(checks) = &look.checks else {
-            return self.report(Input::Event(Event::Looked(looked)));
+            return self.report(Input::Looked(looked));
         };
 
         let obs = self.machine.observation(&looked);
@@ -395,6 +401,8 @@ impl Run {
     /// Performs an action and reports its outcome, unless the executor is to be killed during it.
     fn act(&mut self, order: Order) {
         self.assert_act_is_safe(&order);
+        self.world.first_wait = None;
+        (self.before_action)(&mut self.world);
 
         if let Some(seconds) = self.orphan.take() {
             if matches!(order.act, Act::Mark { .. } | Act::Confirm { .. }) {
@@ -403,18 +411,21 @@ impl Run {
                 self.world.act(&order);
             }
             self.resume();
-            return self.ask(Event::Cancel(Cancel::Undo));
+            return self.ask(Cancel::Undo);
         }
         if let Act::Stop { node } = &order.act
             && let Some(next) = self.killed_in_stop.take()
         {
             self.world.nodes.get_mut(&node.0).unwrap().up = false;
             self.resume();
-            return self.ask(next);
+            if next == AfterCrash::Undo {
+                self.ask(Cancel::Undo);
+            }
+            return;
         }
 
         let result = self.outcome(&order);
-        self.report(Input::Event(Event::Acted(result)));
+        self.report(Input::Acted(result));
     }
 
     /// Performs an action in the world. An injected fault can refuse it, or lose its answer.

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::details::Details;
-use crate::execute::{Act, ActResult, Look, Looked, Nudge, Nudged, Order};
+use crate::execute::event::{Look, Looked, Nudge, Nudged, Order};
+use crate::execute::{Act, ActResult};
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::{Observation, Reply, full_survey, view_survey};
@@ -59,6 +60,8 @@ pub(crate) struct World {
     pub(crate) ranges: Vec<Vec<u32>>,
     pub(crate) does_allocator_run: bool,
     pub(crate) details: Vec<String>,
+    /// What the run has first waited for after its last action.
+    pub(crate) first_wait: Option<String>,
     /// Every range is being copied to this node until this time.
     pub(crate) copying: Option<(u32, Timestamp)>,
     /// Replication factor of the only zone.
@@ -116,6 +119,7 @@ impl World {
             ranges,
             does_allocator_run: true,
             details: Vec::new(),
+            first_wait: None,
             copying: None,
             factor: 3,
             orphans: Vec::new(),

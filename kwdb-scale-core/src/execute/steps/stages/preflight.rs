@@ -89,7 +89,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     }
 
     let plan = ctx.plan();
-    let assessment = ctx.assess(&checks(ctx.state));
+    let Some(assessment) = ctx.assessment.take() else { return Verdict::Again };
     let now = Fingerprint::of(ctx.obs, &[]);
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(drift_from_restarts(&plan, ctx.obs));

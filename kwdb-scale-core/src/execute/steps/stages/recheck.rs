@@ -50,7 +50,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         return Verdict::Wait(format!("the members, ranges and zones to be read: {why}"));
     }
 
-    let assessment = ctx.assess(&checks(ctx.state));
+    let Some(assessment) = ctx.assessment.take() else { return Verdict::Again };
     if let Some(verdict) = rows::judge_proof(ctx, &assessment) {
         return verdict;
     }

@@ -189,8 +189,8 @@ pub(in crate::execute) fn decide_continuation(
     polls: &mut u32,
     is_checked: &mut bool,
 ) -> Verdict {
-    if !*is_checked && let Some(checks) = checks(ctx.state) {
-        if let Some(verdict) = await_passing_checks(ctx, &checks, polls) {
+    if !*is_checked && checks(ctx.state).is_some() {
+        if let Some(verdict) = await_passing_checks(ctx, polls) {
             return verdict;
         }
         ctx.state.comparisons.end_hold();
@@ -216,10 +216,10 @@ pub(in crate::execute) fn decide_continuation(
     Verdict::Done("the pause has ended, and balancing is as before".to_owned())
 }
 
-/// Runs the checks before a paused operation copies ranges again. Returns `None` if they pass, a wait while
+/// Judges the checks before a paused operation copies ranges again. Returns `None` if they pass, a wait while
 /// they refuse, and a stop if they keep refusing. `polls` counts the polls at which they have refused.
-fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> Option<Verdict> {
-    let assessment = ctx.assess(checks);
+fn await_passing_checks(ctx: &mut Ctx<'_>, polls: &mut u32) -> Option<Verdict> {
+    let Some(assessment) = ctx.assessment.take() else { return Some(Verdict::Again) };
     if is_still_marked(ctx) {
         return None;
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 
 use super::names::{name, names, short_name, verb};
-use crate::assess::{Assessment, run_checks};
+use crate::assess::Assessment;
 use crate::details::Details;
-use crate::execute::event::{Checks, Looked, Progress, WaitReason};
+use crate::execute::event::{Looked, Progress, WaitReason};
 use crate::execute::moves::requests::Sender;
 use crate::execute::state::State;
 use crate::fact::Fact;
@@ -73,7 +73,7 @@ pub(in crate::execute) struct Ctx<'a> {
     /// Facts from the first witness. Its `other_views` have every other answer, which may only forbid an
     /// action.
     pub obs: &'a Observation,
-    /// The findings of this poll's checks, if the driver has run them.
+    /// The findings of this poll's checks. A step that needs them, and finds none, polls again.
     pub assessment: Option<Assessment>,
     pub notify: &'a mut Vec<Progress>,
     pub records: &'a mut Vec<Record>,
@@ -86,18 +86,6 @@ impl Ctx<'_> {
 
     pub(in crate::execute) fn details(&self) -> Details {
         Details::build(self.obs, &self.looked.replies)
-    }
-
-    /// Returns the findings of the checks that this poll was made for.
-    ///
-    /// If the caller drives the machine itself, they are run on the inputs that a
-    /// [`Look`](crate::execute::Look) can ask for.
-    pub(in crate::execute) fn assess(&mut self, checks: &Checks) -> Assessment {
-        self.assessment.take().unwrap_or_else(|| {
-            let details =
-                Details { stopped: checks.stopped.clone(), rows: checks.rows.clone(), ..self.details() };
-            run_checks(checks.when, self.obs, Some(&details), &checks.request, self.state.policy())
-        })
     }
 
     /// Returns the time at which this run entered the current step.
