@@ -49,13 +49,6 @@ impl Cure {
     /// The cure while another operation is running.
     pub(crate) const WAIT_FOR_RUNNING: Self = Self::Wait(Duration::from_secs(60));
 
-    /// Returns the cures for a finding. Runs the checks again, without all their inputs.
-    #[deprecated(since = "0.1.4", note = "use `Review::cures` or `Cure::of_assessed`")]
-    #[doc(hidden)]
-    pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
-        Self::of_unassessed(finding, observation, request)
-    }
-
     /// Returns the cures for a finding alone. Cures are made from the remedies in an `Assessment`, so this
     /// runs the checks again, and takes the remedies of the matching finding.
     pub(crate) fn of_unassessed(

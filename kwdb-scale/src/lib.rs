@@ -289,7 +289,6 @@ mod access;
 mod admission;
 mod change;
 mod cluster;
-mod compat;
 pub mod controller;
 mod cure;
 mod doubted_ranges;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Context;
+use crate::fact::Fact;
 use crate::host_facts::Placement;
 use crate::observation::Node;
 use crate::observation::zone::ConstraintGroup;
@@ -22,7 +23,7 @@ impl<'a> Candidate<'a> {
             return Self::of_host(cx, host);
         }
 
-        let rows = cx.details.and_then(|details| details.start_flags.as_ref()?.known());
+        let rows = cx.details.start_flags.as_ref().and_then(Fact::known);
         let row = rows.into_iter().flatten().find(|row| row.node_id == node.id);
         let attributes = row.map_or(&[][..], |row| &row.attributes);
         Some(Self { name: node.id.to_string(), locality: node.locality.known()?, attributes })

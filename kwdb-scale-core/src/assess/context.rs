@@ -25,8 +25,8 @@ pub(crate) struct Context<'a> {
     pub(crate) hosts: HostMap<'a>,
     /// The hosts for which another machine has answered, or may have.
     pub(super) mismatches: BTreeMap<HostName, Mismatch>,
-    /// Facts beyond the observation. If `None`, the checks that need them are skipped.
-    pub(crate) details: Option<&'a Details>,
+    /// Facts beyond the observation.
+    pub(crate) details: &'a Details,
     pub(crate) request: &'a Request,
     pub(crate) policy: &'a Policy,
     /// The hosts that join and the nodes that leave, resolved from the request.
@@ -57,7 +57,7 @@ pub(crate) struct Context<'a> {
 impl<'a> Context<'a> {
     pub(crate) fn new(
         obs: &'a Observation,
-        details: Option<&'a Details>,
+        details: &'a Details,
         request: &'a Request,
         policy: &'a Policy,
         change: &'a Change,
@@ -92,13 +92,12 @@ impl<'a> Context<'a> {
 
     /// Returns the caller's configuration, unless it has no hosts and no seeds.
     pub(crate) fn configuration(&self) -> Option<&'a Configuration> {
-        self.details
-            .map(|details| &details.configuration)
-            .filter(|config| !config.hosts.is_empty() || !config.seeds.is_empty())
+        let config = &self.details.configuration;
+        (!config.hosts.is_empty() || !config.seeds.is_empty()).then_some(config)
     }
 
     pub(super) fn comparison(&self) -> Option<&'a Comparison> {
-        self.details?.rows.as_ref()
+        self.details.rows.as_ref()
     }
 
     pub(super) fn host_facts(&self, host: &HostName) -> Option<&'a HostFacts> {

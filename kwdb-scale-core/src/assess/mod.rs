@@ -176,29 +176,21 @@ impl Assessment {
     }
 }
 
-/// Like [`assess_with`], but skips the checks that need [`Details`]. An operation still runs them before it
-/// changes anything.
-#[deprecated(note = "skips checks; use `assess_with`")]
-#[doc(hidden)]
-pub fn assess(obs: &Observation, request: &Request, policy: &Policy) -> Assessment {
-    run_checks(When::Plan, obs, None, request, policy)
-}
-
 /// Resolves the request, and runs every check that applies to the resulting change.
 pub fn assess_with(obs: &Observation, details: &Details, request: &Request, policy: &Policy) -> Assessment {
-    run_checks(When::Plan, obs, Some(details), request, policy)
+    run_checks(When::Plan, obs, details, request, policy)
 }
 
 /// Runs only the checks that compare [`Details::configuration`] and the caller's journals with the cluster.
 /// They need no facts about hosts.
 pub fn check_configuration(obs: &Observation, details: &Details, request: &Request) -> Vec<Finding> {
-    run_checks(When::Status, obs, Some(details), request, &Policy::default()).findings
+    run_checks(When::Status, obs, details, request, &Policy::default()).findings
 }
 
 pub(crate) fn run_checks(
     when: When,
     obs: &Observation,
-    details: Option<&Details>,
+    details: &Details,
     request: &Request,
     policy: &Policy,
 ) -> Assessment {

@@ -43,7 +43,7 @@ pub enum Remedy {
     ReplaceShort(NodeId),
 }
 
-pub(super) fn cure_for_empty(node: NodeId, details: Option<&Details>) -> String {
+pub(super) fn cure_for_empty(node: NodeId, details: &Details) -> String {
     if was_gone(node, details) {
         format!(
             "it was removed as gone, and its store is out of date: stop it with a scale-in of {node}; its host can \
@@ -54,12 +54,12 @@ pub(super) fn cure_for_empty(node: NodeId, details: Option<&Details>) -> String 
     }
 }
 
-fn was_gone(node: NodeId, details: Option<&Details>) -> bool {
-    details.is_some_and(|details| details.gone.contains(&node))
+fn was_gone(node: NodeId, details: &Details) -> bool {
+    details.gone.contains(&node)
 }
 
 impl Remedy {
-    pub(super) fn for_empty(obs: &Observation, details: Option<&Details>, nodes: Vec<NodeId>) -> Vec<Self> {
+    pub(super) fn for_empty(obs: &Observation, details: &Details, nodes: Vec<NodeId>) -> Vec<Self> {
         let may_return = Vec::from_iter(nodes.iter().copied().filter(|node| !was_gone(*node, details)));
 
         let mut remedies = Vec::new();

@@ -24,7 +24,7 @@ pub(super) const ALREADY: &str = "already-so";
 /// The findings belong to the checks `targets-known` and `hosts-known` (refusals) and `already-so`
 /// (information). If there is a refusal, the change must not be carried out.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
-    let (change, findings) = resolve_with_remedies(obs, None, &for_observation(request, obs));
+    let (change, findings) = resolve_with_remedies(obs, &Details::default(), &for_observation(request, obs));
     (change, findings.into_iter().map(|(finding, _)| finding).collect())
 }
 
@@ -61,7 +61,7 @@ pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, R
 /// or is done already, with the remedies.
 pub(super) fn resolve_with_remedies(
     obs: &Observation,
-    details: Option<&Details>,
+    details: &Details,
     request: &Request,
 ) -> (Change, Vec<(Finding, Vec<Remedy>)>) {
     let mut resolver = Resolver {
@@ -120,7 +120,7 @@ fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
 
 struct Resolver<'a> {
     obs: &'a Observation,
-    details: Option<&'a Details>,
+    details: &'a Details,
     inventory: &'a Inventory,
     hosts: HostMap<'a>,
     finish: Finish,

@@ -326,15 +326,6 @@ impl Progress {
         [Self::Note { text: warning.to_string() }, Self::Warning { warning }]
     }
 
-    /// Returns `true` if a wait is only for what [`Progress::Replicas`] or [`Progress::Spread`] counts, such
-    /// as `31 replicas to move`.
-    #[deprecated(note = "use `Progress::WaitReason`")]
-    #[doc(hidden)]
-    pub fn is_count(waiting_for: &str) -> bool {
-        let words = waiting_for.trim_start_matches(|c: char| c.is_ascii_digit() || c == ' ');
-        ["replicas to ", "replica to ", "an even spread: "].iter().any(|count| words.starts_with(count))
-    }
-
     /// Serializes the event as one line of canonical JSON, with its schema ([`EVENT_SCHEMA`]) and without a
     /// newline.
     ///

@@ -25,8 +25,6 @@ use serde::{Deserialize, Serialize};
 pub use check::{Rule, Violation, check, rules};
 pub use diff::diff;
 pub use fingerprint::{Drift, Fingerprint, NodePrint, ZonePrint};
-#[expect(deprecated, reason = "released API")]
-pub use planner::plan;
 pub use planner::{Refusal, gateways, plan_assessed, plan_with};
 
 use crate::assess::{Change, Finding, OperationKind};

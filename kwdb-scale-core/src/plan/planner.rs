@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::assess::{
-    Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, When, assess_with,
-    enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time, rounds,
-    run_checks, switches_rebalance_off, switches_repair_on,
+    Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess_with, enables_unit,
+    for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time, rounds,
+    switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
 use crate::fact::Fact;
@@ -62,17 +62,6 @@ impl fmt::Display for Refusal {
 }
 
 impl std::error::Error for Refusal {}
-
-/// Like [`plan_with`], but skips the checks that need [`Details`]. An operation still runs them before it
-/// changes anything.
-///
-/// # Errors
-/// As [`plan_with`].
-#[deprecated(note = "skips checks; use `plan_with`")]
-#[doc(hidden)]
-pub fn plan(observation: &Observation, request: &Request, policy: &Policy) -> Result<Plan, Refusal> {
-    plan_assessed(observation, run_checks(When::Plan, observation, None, request, policy), request, policy)
-}
 
 /// Runs the checks and makes a plan.
 ///

@@ -175,3 +175,13 @@ fn empty_member_that_listens_on_another_port_than_it_advertises_is_named() {
     assert!(!is_named(&cluster, Some(26257)));
     assert!(!is_named(&cluster, None), "the configuration is no evidence");
 }
+
+#[test]
+fn leaving_node_whose_host_is_not_configured_is_reported() {
+    let cluster = Cluster::new(4);
+    let mut request = cluster.request(scale_in(&[4]));
+    request.inventory.hosts.remove(&host(4));
+
+    let findings = check_configuration(&cluster.observe(), &Details::default(), &request);
+    assert!(findings.iter().any(|finding| finding.check == "host-undescribed"), "{findings:?}");
+}

@@ -15,7 +15,6 @@ mod assess_hosts;
 mod assess_prop;
 mod configuration;
 mod deploy_adapter;
-mod deprecated;
 mod docs_links;
 mod imports;
 mod kwbase_adapter;

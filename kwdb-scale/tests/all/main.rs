@@ -6,7 +6,6 @@ mod balance;
 mod cluster;
 mod controller;
 mod controller_journals;
-mod deprecated;
 mod diagnosis;
 mod distance;
 mod flags;

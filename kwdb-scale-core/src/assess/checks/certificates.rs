@@ -302,11 +302,10 @@ pub(super) fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn warn_own_expiring(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(details) = cx.details else { return Vec::new() };
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
 
     let mut found = Vec::new();
-    for (user, end) in &details.configuration.client_certificates {
+    for (user, end) in &cx.details.configuration.client_certificates {
         if end.duration_since(*now) < OWN_SOON {
             let message = format!(
                 "your client certificate for {user} expires at {end}; after that an operation cannot \

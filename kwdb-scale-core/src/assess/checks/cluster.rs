@@ -227,7 +227,7 @@ pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Warns if the members that remain cannot take the clients of those that leave.
 pub(super) fn check_connections_fit(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(rows) = cx.details.and_then(|details| details.connections.as_ref()) else { return Vec::new() };
+    let Some(rows) = &cx.details.connections else { return Vec::new() };
 
     known_or(rows, "the number of SQL connections", |rows| {
         let of_members = rows.iter().filter(|row| cx.running_nodes().any(|node| node.id == row.node_id));

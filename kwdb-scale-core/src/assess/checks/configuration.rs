@@ -24,11 +24,11 @@ pub(super) fn find_missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
         Problem::new(format!("the program of the {hook} hook is not an executable file"))
             .cure("correct it in [hooks]: the first word is the program alone, and no shell expands it")
     };
-    cx.details.into_iter().flat_map(|details| &details.configuration.missing_hooks).map(problem).collect()
+    cx.details.configuration.missing_hooks.iter().map(problem).collect()
 }
 
 pub(super) fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
-    let doubts = cx.details.into_iter().flat_map(|details| &details.configuration.doubts);
+    let doubts = cx.details.configuration.doubts.iter();
     doubts.map(|(message, cure)| Problem::new(message).cure(cure)).collect()
 }
 
@@ -62,7 +62,7 @@ pub(super) fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.details.is_none() || cx.request.inventory.hosts.is_empty() {
+    if cx.request.inventory.hosts.is_empty() {
         return Vec::new();
     }
 
@@ -125,7 +125,7 @@ pub(super) fn check_series_store_count(cx: &Context<'_>) -> Vec<Problem> {
 /// disk.
 pub(super) fn find_unconfigured_series_disks(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
-    let rows = match cx.details.and_then(|details| details.start_flags.as_ref()) {
+    let rows = match &cx.details.start_flags {
         Some(Fact::Known(rows)) => rows,
         Some(Fact::Unknown(why)) => {
             return vec![Problem::unknown("where members keep their time-series data", why)];

@@ -46,7 +46,7 @@ fn member_flags<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<
 
 /// Returns the `--cluster-name` that the members require from clients of the admin RPC, if any.
 pub(super) fn required_cluster_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
-    let members = member_flags(cx.obs, cx.details?)?;
+    let members = member_flags(cx.obs, cx.details)?;
     let strict = members
         .known()?
         .iter()
@@ -161,9 +161,8 @@ fn differing_members<'a>(
 }
 
 pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(details) = cx.details else { return Vec::new() };
     let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
-    let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, details, facts));
+    let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, cx.details, facts));
 
     let mut problems: Vec<Problem> = conflicts
         .map(|conflict| match conflict {
@@ -182,11 +181,9 @@ pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
 /// Warns that a new host's start flags could not be compared, because a port omits them or those of the
 /// members.
 pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(details) = cx.details else { return Vec::new() };
-
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
-        let whose = match (&facts.start_flags, &details.start_flags) {
+        let whose = match (&facts.start_flags, &cx.details.start_flags) {
             (None, _) => "the NodeLifecycle does not report the host's",
             (_, None) => "the FactSource does not report the members'",
             _ => continue,
@@ -200,8 +197,7 @@ pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(details) = cx.details else { return Vec::new() };
-    let Some(Fact::Known(members)) = member_flags(cx.obs, details) else { return Vec::new() };
+    let Some(Fact::Known(members)) = member_flags(cx.obs, cx.details) else { return Vec::new() };
 
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {

@@ -180,10 +180,8 @@ fn stop_problem(node: NodeId, host: &HostName, why: &str, cure: &str) -> Problem
 
 /// Reports the leaving nodes for which a dry run, the read-only part of stopping them, has failed.
 pub(super) fn report_stop_errors(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(details) = cx.details else { return Vec::new() };
-
     let mut found = Vec::new();
-    for (node, (kind, error)) in &details.stop_errors {
+    for (node, (kind, error)) in &cx.details.stop_errors {
         let problem = Problem::new(format!("{node} could not be stopped once it is empty"))
             .evidence([error.clone()])
             .cure(format!("fix that error; or {}", Choice::LeaveDrained))

@@ -282,7 +282,7 @@ impl Problem {
 
     /// Returns when to retry. A problem that a transient error has caused may pass by itself.
     fn retry_in(&self, context: &Context<'_>) -> Retry {
-        let is_transient = |why: &String| context.details.is_some_and(|details| details.is_transient(why));
+        let is_transient = |why: &String| context.details.is_transient(why);
         if self.causes.iter().any(is_transient) && !matches!(self.retry, Retry::After(_)) {
             return Retry::WhenFactChanges(NO_ANSWER.to_owned());
         }

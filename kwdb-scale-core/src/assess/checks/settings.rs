@@ -153,7 +153,7 @@ pub(super) fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
     let problem = Problem::new(format!(
         "a pause has switched balancing off, so new nodes get no share of the data: {values}"
     ));
-    if let Some(id) = cx.details.and_then(|details| details.paused_by.as_ref()) {
+    if let Some(id) = &cx.details.paused_by {
         let cure = format!("resume or undo the paused operation ({id})");
         return vec![problem.cure(cure).remedies([Remedy::Resume(id.clone()), Remedy::Undo(id.clone())])];
     }

@@ -24,7 +24,7 @@ fn believable_host<'a>(cx: &Context<'a>, node: &Node) -> Option<&'a HostName> {
 /// if it shows none of these.
 fn clue_from_host(cx: &Context<'_>, node: &Node) -> Option<Clue> {
     match cx.obs.hosts.get(believable_host(cx, node)?)? {
-        Fact::Unknown(why) => cx.details?.is_transient(why).then_some(Clue::HostSilent),
+        Fact::Unknown(why) => cx.details.is_transient(why).then_some(Clue::HostSilent),
         Fact::Known(_) if !running_process_evidence(cx, node).is_empty() => Some(Clue::ProcessRuns),
         Fact::Known(facts) => {
             facts.listening.known().is_some_and(Vec::is_empty).then(|| Clue::of_ended_process(facts))

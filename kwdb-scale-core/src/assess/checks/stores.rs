@@ -415,7 +415,7 @@ fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> V
         );
         found.extend(fuller_copy_obstacle(cx, newest.id));
     }
-    if let Some(why) = cx.details.and_then(|details| details.journals_error.as_ref()) {
+    if let Some(why) = &cx.details.journals_error {
         let message = format!("what the journals say about the store of host {host} is unknown: {why}");
         found.push((message, "plan again when they can be read"));
     }
@@ -445,12 +445,11 @@ fn fuller_copy_obstacle(cx: &Context<'_>, node: NodeId) -> Option<(String, &'sta
     if !cx.obs.has_series() {
         return None;
     }
-    let details = cx.details?;
     let compares_all = Effort::for_plan(&cx.request.operation).precedes_proof();
 
-    let why = if details.fuller_copies.contains(&node) {
+    let why = if cx.details.fuller_copies.contains(&node) {
         "its repair found short replicas"
-    } else if details.uncompared.contains(&node) && !compares_all {
+    } else if cx.details.uncompared.contains(&node) && !compares_all {
         "neither its removal nor this change compares all of them"
     } else {
         return None;

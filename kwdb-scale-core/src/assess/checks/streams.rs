@@ -31,7 +31,7 @@ pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    let streams = cx.details.and_then(|details| details.streams.as_ref());
+    let streams = cx.details.streams.as_ref();
     Vec::from_iter(
         streams.and_then(enabled_streams_problem).map(|problem| problem.cure(refused_stream_cure())),
     )
@@ -39,8 +39,7 @@ pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Warns of streams that do not refuse the change: the request ignores them, or they are not reported.
 pub(super) fn warn_ignored(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(details) = cx.details else { return Vec::new() };
-    let found = match &details.streams {
+    let found = match &cx.details.streams {
         None => Some(Problem::new("the FactSource does not report streams, so their targets may miss rows")),
         Some(streams) if ignores_streams(&cx.request.operation) => enabled_streams_problem(streams),
         Some(_) => None,

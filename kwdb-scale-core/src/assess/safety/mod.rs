@@ -18,7 +18,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Finding, Retry, Severity};
-use crate::details::Details;
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, ProcessState};
 use crate::observation::{Node, Observation};
@@ -193,13 +192,6 @@ impl fmt::Display for Answer {
         }
         Ok(())
     }
-}
-
-/// Like [`safe_to_wipe_with`], but assumes that no node was stopped gracefully.
-#[deprecated(note = "use `safe_to_wipe_with`")]
-#[doc(hidden)]
-pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
-    safe_to_wipe_with(obs, &Details::default(), nodes)
 }
 
 fn describe_class(node: &Node) -> &'static str {

@@ -22,10 +22,10 @@ use crate::topology::{NodeClass, NodeId};
 /// copy of time-series rows.
 pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = safe_to_move(obs, nodes);
-    for message in last_copies(obs, Some(details), &answer.nodes.clone()) {
+    for message in last_copies(obs, details, &answer.nodes.clone()) {
         answer.add_objection(message, KEEP_LAST_COPY, Retry::NeedsPerson);
     }
-    for message in taken_hosts(obs, Some(details), nodes) {
+    for message in taken_hosts(obs, details, nodes) {
         answer.add_objection(message, ASK_OTHER_CLUSTER, Retry::NeedsPerson);
     }
     let addresses = BTreeSet::from_iter(nodes.iter().filter_map(|node| obs.nodes.get(node)?.address.known()));
@@ -47,10 +47,10 @@ pub(crate) const ASK_OTHER_CLUSTER: &str = "leave that host alone, and ask safe-
     cluster; if it no longer exists, move its journals out of the directory";
 
 /// A store shows only the address of its node, and not its cluster.
-pub(crate) fn taken_hosts(obs: &Observation, details: Option<&Details>, nodes: &[NodeId]) -> Vec<String> {
+pub(crate) fn taken_hosts(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Vec<String> {
     let describe = |node: &NodeId| {
         let address = obs.nodes.get(node)?.address.known()?;
-        let other = details?.taken.get(address)?;
+        let other = details.taken.get(address)?;
         Some(format!(
             "cluster {other} has last had a node at {address}, so the store there may not be that of {node}"
         ))
@@ -67,7 +67,7 @@ pub(crate) const KEEP_LAST_COPY: &str =
 /// A node that stopped gracefully has drained, and a lease is transferred only after all its writes
 /// (cmd_lease_transfer.go). The `draining` bit alone does not prove that, because KWDB sets it before it
 /// transfers the leases (server/drain.go).
-pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &[NodeId]) -> Vec<String> {
+pub(crate) fn last_copies(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Vec<String> {
     if !obs.has_series() {
         return Vec::new();
     }
@@ -91,8 +91,8 @@ pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &
 }
 
 /// Returns `true` if the node has begun to drain, and a journal records its graceful stop.
-fn stopped_gracefully(node: &Node, details: Option<&Details>) -> bool {
-    node.draining == Fact::Known(true) && details.is_some_and(|details| details.stopped.contains(&node.id))
+fn stopped_gracefully(node: &Node, details: &Details) -> bool {
+    node.draining == Fact::Known(true) && details.stopped.contains(&node.id)
 }
 
 /// Answers yes if `nodes` are removed, a second member confirms that, and every range has a quorum. This part

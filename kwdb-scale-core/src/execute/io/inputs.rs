@@ -110,13 +110,13 @@ async fn gather_and_check(
     {
         caller.add_details(observation, &mut details).await;
     }
-    let mut assessment = run_checks(when, observation, Some(&details), request, policy);
+    let mut assessment = run_checks(when, observation, &details, request, policy);
 
     // The dry run executes commands on hosts, and after another refusal its errors would add nothing.
     if Input::StopTrial.is_needed(when) && !assessment.refused() {
         details.stop_errors = dry_run_stops(ports, observation, request, &assessment.change.remove).await;
         if !details.stop_errors.is_empty() {
-            assessment = run_checks(when, observation, Some(&details), request, policy);
+            assessment = run_checks(when, observation, &details, request, policy);
         }
     }
 
@@ -143,7 +143,7 @@ async fn gather_and_check(
     }
 
     details.rows = caller.compare_rows(observation, Effort::for_plan(&request.operation)).await;
-    with_rules_of(caller, &own_findings, run_checks(when, observation, Some(&details), request, policy))
+    with_rules_of(caller, &own_findings, run_checks(when, observation, &details, request, policy))
 }
 
 /// Adds the findings of the caller's checks, and turns the warnings that it does not accept into refusals.

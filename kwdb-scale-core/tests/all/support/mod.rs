@@ -23,7 +23,7 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
 
 pub use inputs::assess_declared;
-pub use planning::{assess, healthy_details, plan};
+pub use planning::{assess, plan};
 
 /// Number of hosts in the inventory, regardless of the number of nodes.
 pub const HOSTS: u32 = 12;

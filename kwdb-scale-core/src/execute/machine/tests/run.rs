@@ -388,13 +388,8 @@ impl Run {
 
         let obs = self.machine.observation(&looked);
         let details = Details::build(&obs, &looked.replies);
-        let found = run_checks(
-            checks.when,
-            &obs,
-            Some(&details),
-            &checks.request,
-            &self.machine.ledger().plan.policy,
-        );
+        let found =
+            run_checks(checks.when, &obs, &details, &checks.request, &self.machine.ledger().plan.policy);
         self.report(Input::Checked(looked, Box::new((obs, found))));
     }
 
