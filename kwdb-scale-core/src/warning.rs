@@ -78,31 +78,27 @@ pub enum WarningKind {
     /// An operation has left private keys or other files on a host.
     KeysLeft,
     /// The admin RPC does not answer, so the run uses `kwbase` on hosts, and cannot hurry ranges.
-    NoAdminRpc = 23,
+    NoAdminRpc,
     /// A node that the operation has added has restarted. No live node is marked, drained or stopped until it
     /// stays up.
-    NodeRestarted = 24,
+    NodeRestarted,
     /// A time-series replica lacks rows, or did during the operation. Its copies may lack them too.
-    ShortReplica = 25,
+    ShortReplica,
     /// A disk of a node that the operation has added is almost full.
-    DiskFull = 26,
+    DiskFull,
     /// A leaving node could not be recommissioned, so KWDB may be dropping live replicas. The guard keeps
     /// trying.
-    RecommissionFailed = 27,
+    RecommissionFailed,
     /// A member went down while its rows were counted. Another count may crash it again, so call a person
     /// before the next plan, start or resume.
-    CountCrashed = 28,
+    CountCrashed,
     /// The counts of a range's replicas have differed, and that could be neither confirmed nor refuted in time.
-    RowsUnsettled = 29,
+    RowsUnsettled,
     /// A node that was removed as gone is being recommissioned on its old store.
-    NodeWasGone = 30,
+    NodeWasGone,
     /// The comparison before the first copy was cut short, or a range could not be counted. So the operation
     /// copies nothing. If a member has cut it short by going down, the warning's `node` is that member.
-    RowsNotCompared = 31,
-    /// A kind from a newer release.
-    // Serde needs this variant last, and released programs may rely on its number.
-    #[serde(other)]
-    Unknown = 22,
+    RowsNotCompared,
 }
 
 /// Prints its stable name in JSON, such as `hook_failed`, which suits the label of a metric.

@@ -206,8 +206,6 @@ async fn check_cluster(
         Err(status) if status.code() == Code::Unavailable => {
             check_health(peer, Channel { is_reusable: false, ..channel }).await
         }
-        // The labs of our earlier releases lack this method.
-        Err(status) if status.code() == Code::Unimplemented => check_health(peer, channel).await,
         Err(status) => Err(peer.status_error(Stage::Connecting, status)),
     }
 }

@@ -390,6 +390,17 @@ async fn a_grpc_server_without_the_method_is_unsupported() {
 }
 
 #[tokio::test]
+async fn a_server_that_cannot_name_its_cluster_gets_no_call() {
+    let fake =
+        Fake::start(vec![Reply::Code(Code::Unimplemented, "unknown method Cluster"), Reply::Node4IsEmpty])
+            .await;
+    let rpc = AdminRpc::builder().cluster_id("south".into()).build().unwrap();
+
+    let error = fails(rpc.status(&fake.gateway(), &[NodeId(4)], DEADLINE).await);
+    assert_eq!(error.kind(), PortErrorKind::Unsupported, "{error}");
+}
+
+#[tokio::test]
 async fn a_malformed_address_is_a_config_error() {
     for bad in ["10.0.0.1", "", ":26257", "10.0.0.1:0", "http://10.0.0.1:26257"] {
         let error = fails(

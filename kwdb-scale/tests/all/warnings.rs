@@ -118,12 +118,6 @@ async fn recommission_by_the_guard_is_a_warning() {
     assert_eq!(warning.unwrap().node, Some(NodeId(5)));
 }
 
-#[test]
-fn warning_kind_from_a_newer_release_is_read_as_unknown() {
-    let warning: Warning = serde_json::from_value(json!({"kind": "new", "node": 4, "text": "x"})).unwrap();
-    assert_eq!(warning.kind, WarningKind::Unknown);
-}
-
 #[tokio::test]
 async fn refusal_for_too_few_remaining_members_is_not_transient() {
     let cluster = Cluster::simulated(&World::started(4));
