@@ -11,6 +11,7 @@ use jiff::Timestamp;
 /// # Wrapping it
 /// Forward all three methods. Without [`await_deadline`](Self::await_deadline), calls time out at once on a
 /// simulated clock.
+#[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait Clock: Debug + Send + Sync {
     /// Returns the current time. It must never go backwards: read the wall clock once, then add monotonic
@@ -27,18 +28,5 @@ pub trait Clock: Debug + Send + Sync {
     /// real time first, and a wrapper of such a clock forwards it.
     async fn await_deadline(&self, deadline: Timestamp) {
         self.sleep_until(deadline).await;
-    }
-}
-
-#[cfg(feature = "mock")]
-mockall::mock! {
-    /// A mock of [`Clock`]. It keeps the default of `await_deadline`.
-    #[derive(Debug)]
-    pub Clock {}
-
-    #[async_trait]
-    impl Clock for Clock {
-        fn now(&self) -> Timestamp;
-        async fn sleep_until(&self, until: Timestamp);
     }
 }

@@ -210,6 +210,7 @@ pub trait ReplicateQueue: Debug + Send + Sync {
 /// # Wrapping it
 /// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other
 /// methods then reach it too.
+#[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait SettingsControl: Debug + Send + Sync {
     /// Returns the implementation that this one wraps. The default returns `None`.
@@ -236,19 +237,5 @@ pub trait SettingsControl: Debug + Send + Sync {
             return inner.reset(gateway, name).await;
         }
         Err(PortError::new(super::PortErrorKind::Unsupported, "this implementation cannot reset a setting"))
-    }
-}
-
-#[cfg(feature = "mock")]
-mockall::mock! {
-    /// A mock of [`SettingsControl`]. It keeps the default of `reset`, so only `get` and `set` need
-    /// expectations.
-    #[derive(Debug)]
-    pub SettingsControl {}
-
-    #[async_trait]
-    impl SettingsControl for SettingsControl {
-        async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError>;
-        async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError>;
     }
 }

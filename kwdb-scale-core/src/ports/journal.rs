@@ -38,6 +38,7 @@ pub trait Journal: Debug + Send + Sync {
 /// # Wrapping it
 /// Forward all four methods. Without [`first`](Self::first) and [`recent`](Self::recent), a long history
 /// makes every status slow.
+#[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait Journals: Debug + Send + Sync {
     /// Lists the ids of all journals in byte order, which is oldest first. Empty journals may be omitted.
@@ -60,19 +61,5 @@ pub trait Journals: Debug + Send + Sync {
     async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
         let _ = count;
         self.list().await
-    }
-}
-
-#[cfg(feature = "mock")]
-mockall::mock! {
-    /// A mock of [`Journals`]. It keeps the default of `recent`.
-    #[derive(Debug)]
-    pub Journals {}
-
-    #[async_trait]
-    impl Journals for Journals {
-        async fn list(&self) -> Result<Vec<String>, PortError>;
-        async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError>;
-        async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError>;
     }
 }

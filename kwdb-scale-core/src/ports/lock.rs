@@ -16,6 +16,7 @@ use super::{PortError, PortErrorKind};
 /// # Wrapping it
 /// Forward all three methods. Without [`acquire_for_repair`](Self::acquire_for_repair), a repair waits for a
 /// holder that has died. Without [`holder`](Self::holder), a status briefly takes the lock.
+#[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait OperationLock: Debug + Send + Sync {
     /// Takes the lock for the operation that `label` describes.
@@ -46,24 +47,13 @@ pub trait OperationLock: Debug + Send + Sync {
     }
 }
 
-#[cfg(feature = "mock")]
-mockall::mock! {
-    /// A mock of [`OperationLock`]. It keeps the provided methods, so only `acquire` needs expectations.
-    #[derive(Debug)]
-    pub OperationLock {}
-
-    #[async_trait]
-    impl OperationLock for OperationLock {
-        async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError>;
-    }
-}
-
 /// A held lock. Dropping it releases the lock, at the latest when its lease ends.
 ///
 /// A lock without a lease needs only [`held_until`](Self::held_until).
 ///
 /// # Wrapping it
 /// Forward all five methods, and own the inner guard. The defaults would hide that its lease has expired.
+#[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait LockGuard: Debug + Send + Sync {
     /// Returns the end of the lease, or `None` for a lock without one, such as a file lock.
@@ -103,17 +93,5 @@ pub trait LockGuard: Debug + Send + Sync {
     /// afterwards, so the default does nothing.
     async fn release(&self) -> Result<(), PortError> {
         Ok(())
-    }
-}
-
-#[cfg(feature = "mock")]
-mockall::mock! {
-    /// A mock of [`LockGuard`]. It keeps the provided methods, so only `held_until` needs an expectation.
-    #[derive(Debug)]
-    pub LockGuard {}
-
-    #[async_trait]
-    impl LockGuard for LockGuard {
-        fn held_until(&self) -> Option<Timestamp>;
     }
 }

@@ -46,6 +46,7 @@ pub trait SharedStore: Journals + OperationLock {
     }
 }
 
+// `automock` cannot implement the supertraits.
 #[cfg(feature = "mock")]
 mockall::mock! {
     /// A mock of [`SharedStore`]. It keeps the provided methods of all three traits.

@@ -87,9 +87,6 @@ impl Cluster {
     }
 
     async fn inspect_host(&self, node: &NodeStatus, observation: &Observation) -> Option<HostFacts> {
-        // A simulation may have a mock that expects no inspection here.
-        self.0.access.real()?;
-
         let host = node.host.as_ref()?;
         unless_silent(INSPECTION_DEADLINE, sleep, self.ports_of(observation).lifecycle.inspect(host))
             .await?

@@ -13,7 +13,11 @@ async fn mocked_store_can_fail_after_it_has_given_the_lock() {
     store.expect_events().returning(|_| Ok(Vec::new()));
 
     // It gives the lock, but then denies access to the journal.
-    store.expect_acquire().once().returning(|_| Ok(Box::new(MockLockGuard::new())));
+    store.expect_acquire().once().returning(|_| {
+        let mut guard = MockLockGuard::new();
+        guard.expect_release().returning(|| Ok(()));
+        Ok(Box::new(guard))
+    });
     store.expect_open().once().returning(|_| Err(PortError::new(PortErrorKind::Denied, "no")));
 
     let cluster = ClusterBuilder::simulated(&World::started(4)).store(store).build().await.unwrap();

@@ -81,10 +81,7 @@ pub(super) async fn resolve_names(
 fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String> {
     let outgoing = connections.iter().filter(|connection| connection.from == facts.host);
     let peers: Vec<&Address> = outgoing.map(|connection| &connection.to).collect();
-
-    // Without the machine's name, the facts come from a `NodeLifecycle` that the library's user has written.
-    // That may be a mock, which would panic if it were asked to resolve names.
-    if peers.is_empty() || facts.machine_name().is_none() {
+    if peers.is_empty() {
         return BTreeSet::new();
     }
     peers.into_iter().chain(facts.peer_listeners()).filter_map(Address::dns_name).collect()

@@ -153,6 +153,7 @@ pub trait CertificateIssuer: Debug + Send + Sync {
     }
 }
 
+// `automock` cannot return the references of `key_file`.
 #[cfg(feature = "mock")]
 mockall::mock! {
     /// A mock of [`CertificateIssuer`]. It has no [`key_file`](CertificateIssuer::key_file).

@@ -338,7 +338,9 @@ async fn wipe_is_not_safe_while_the_history_is_unknown() {
     plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
 
     let mut journals = MockJournals::new();
-    journals.expect_list().returning(|| Err(PortError::new(PortErrorKind::Unreachable, "no journals")));
+    let unreachable = || Err(PortError::new(PortErrorKind::Unreachable, "no journals"));
+    journals.expect_list().returning(unreachable);
+    journals.expect_recent().returning(move |_| unreachable());
     let cluster = ClusterBuilder::simulated(&plant.world).journals(Arc::new(journals)).build().await.unwrap();
 
     // Only the journals tell whether a repair has found missing rows, which this disk might still have.
