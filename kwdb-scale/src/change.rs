@@ -1,13 +1,18 @@
 //! Requested membership changes.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
+use kwdb_scale_core::assess::Risk;
 use kwdb_scale_core::request::{
     Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
     ShortReplicas, Streams,
 };
 use kwdb_scale_core::topology::HostName;
 use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::spec::SpecError;
 
 /// A requested membership change. Nodes are identified by host name or by id.
 ///
@@ -112,7 +117,23 @@ impl Change {
         self
     }
 
-    /// Sets what to do while a stream is enabled. By default the change is refused.
+    /// Accepts the [risk](crate::risks) that is named after this check, so that the check only warns. Call it
+    /// once for each risk.
+    ///
+    /// The cure of a refusal says whether its risk can be accepted. With any other name, planning fails with
+    /// [`Error::Spec`](crate::Error::Spec). Let only a person choose this.
+    ///
+    /// ```
+    /// let grow = kwdb_scale::Change::add(["n5"]).accept("streams");
+    /// assert!(grow.goal().accepts("streams"));
+    /// ```
+    pub fn accept(mut self, check: impl Into<String>) -> Self {
+        self.goal = self.goal.accepting([check]);
+        self
+    }
+
+    /// Sets what to do while a stream is enabled. By default the change is refused. [`Streams::Ignore`] is a
+    /// spelling of [`accept("streams")`](Self::accept).
     ///
     /// Applies to all changes. The removal of [`gone`](Self::gone) machines only warns.
     pub fn streams(self, streams: Streams) -> Self {
@@ -121,12 +142,12 @@ impl Change {
     }
 
     /// Sets what to do if a time-series replica [lacks rows](crate::Cluster::compare_rows). By default the
-    /// change is refused, unless it is the cure.
+    /// change is refused, unless it is the cure. [`ShortReplicas::Ignore`] is a spelling of
+    /// [`accept("replica-rows")`](Self::accept).
     ///
     /// Let only a person choose to ignore that. Repairs and controllers drop this option.
     pub fn short_replicas(self, short_replicas: ShortReplicas) -> Self {
-        let mut options = self.goal.extra_options();
-        options.short_replicas = short_replicas;
+        let options = self.goal.extra_options().short_replicas(short_replicas);
         self.extra_options(options)
     }
 
@@ -252,4 +273,12 @@ impl From<Goal> for Change {
     fn from(goal: Goal) -> Self {
         Self { goal, options: Options::default() }
     }
+}
+
+/// Fails if one of `names` is no risk that can be accepted.
+pub(crate) fn must_be_acceptable(names: &BTreeSet<String>) -> Result<(), Error> {
+    for name in names {
+        Risk::named(name).map_err(|error| Error::Spec(SpecError::new(None, error.to_string())))?;
+    }
+    Ok(())
 }

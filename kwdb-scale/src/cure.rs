@@ -136,7 +136,7 @@ impl Cure {
             }
             // A short node is one whose time-series replicas lack rows.
             Remedy::RemoveShort(node) => {
-                Self::Plan(Change::remove([*node]).streams(goal.extra_options().streams))
+                Self::Plan(Change::remove([*node]).goal.accepting(goal.extra_options().accepted).into())
             }
             Remedy::ReplaceShort(node) => {
                 let requested = goal.joining().iter().find(|host| map.nodes_on(host).is_empty());

@@ -335,7 +335,7 @@ pub use draft::Draft;
 pub use error::{Error, ErrorReason, Refusal};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
-pub use kwdb_scale_core::assess::{Finding, Severity};
+pub use kwdb_scale_core::assess::{Finding, Risk, Severity, risks};
 pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, Rewrite, ShortReplica};
 pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};

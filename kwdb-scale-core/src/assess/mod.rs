@@ -14,6 +14,7 @@ mod flow;
 mod layout;
 mod remedy;
 mod resolve;
+mod risk;
 mod rounds;
 pub mod safety;
 mod streams;
@@ -27,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use checks::Subject;
 #[doc(hidden)]
 pub use checks::survives_loss_of_a_zone;
-pub use checks::{Check, catalogue};
+pub use checks::{Check, catalogue, risks};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
     advise_rewrite, balances_series, copies_series, enabled_streams, enables_unit, flag_conflicts,
@@ -41,6 +42,7 @@ pub(crate) use flow::{Data, Flow, Load, Members, count_factors, table_factors};
 pub(crate) use layout::{Factors, Layout, Member};
 pub use remedy::Remedy;
 pub use resolve::{for_observation, resolve};
+pub use risk::{NotAcceptable, Risk};
 use rounds::RoundFindings;
 pub(crate) use rounds::{Round, leaving_first, rounds};
 pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_node};

@@ -2,7 +2,7 @@
 
 use jiff::SignedDuration;
 
-use crate::request::{Goal, ShortReplicas};
+use crate::request::{Goal, SHORT_REPLICAS_RISK};
 use crate::topology::RangeId;
 
 /// The occasion of a comparison, which limits its time.
@@ -29,7 +29,7 @@ impl Effort {
             Self::BeforeRepair
         } else if goal.takes_over() {
             Self::Urgent
-        } else if goal.extra_options().short_replicas == ShortReplicas::Ignore {
+        } else if goal.accepts(SHORT_REPLICAS_RISK) {
             Self::Usual
         } else {
             Self::Preview

@@ -13,7 +13,7 @@ use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
 use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD};
-use crate::request::{Certificates, Goal, Streams};
+use crate::request::{Certificates, Goal, STREAMS_RISK};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId};
 use crate::warning::Warning;
 
@@ -100,6 +100,7 @@ pub struct Ledger {
     found: Option<(String, Option<String>)>,
     /// The operation is being undone so that dead nodes can be removed.
     gives_way: bool,
+    /// The goal of the plan, which also accepts the risks that a resume has accepted.
     pub(crate) goal: Goal,
     /// Hosts on which we may have installed something, each with the report of its removal once that is done.
     pub(crate) installed: BTreeMap<HostName, Option<String>>,
@@ -263,9 +264,8 @@ impl Ledger {
                 self.yielded_to.extend(to);
             }
             Record::Streams { gaps } => self.stream_gaps.clone_from(gaps),
-            Record::StreamsIgnored => {
-                self.goal = self.goal.with(self.goal.extra_options().streams(Streams::Ignore));
-            }
+            Record::Accepted { checks } => self.goal = self.goal.accepting(checks),
+            Record::StreamsIgnored => self.goal = self.goal.accepting([STREAMS_RISK]),
             Record::Suspending { since } => {
                 self.suspended.get_or_insert(*since);
                 self.last = None;
@@ -299,6 +299,11 @@ impl Ledger {
             Record::Ended { end } => self.end(end),
         }
         Ok(())
+    }
+
+    /// Returns the goal of the plan, which also [accepts](Goal::accepts) the risks that a resume has accepted.
+    pub fn goal(&self) -> &Goal {
+        &self.goal
     }
 
     /// Returns `true` if a suspension was accepted and is not complete. Resuming the operation completes the

@@ -1,6 +1,6 @@
 //! The records of a journal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jiff::Timestamp;
@@ -377,7 +377,12 @@ pub enum Record {
         /// One gap for each stream.
         gaps: Vec<StreamGap>,
     },
-    /// From here on, enabled streams do not stop the operation.
+    /// From here on, the operation accepts these risks, as if its request did.
+    Accepted {
+        /// The names of the [risks](crate::assess::risks).
+        checks: BTreeSet<String>,
+    },
+    /// Releases before 0.2.0 wrote this in place of [`Accepted`](Self::Accepted) with `streams`.
     StreamsIgnored,
     /// The operation is being suspended. The actions that follow are not those of the current step.
     Suspending {

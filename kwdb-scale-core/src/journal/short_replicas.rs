@@ -9,7 +9,7 @@ use super::record::SHORT_REPLICA;
 use super::{Ledger, Record};
 use crate::comparison::{CHECK, Comparison, describe_loss};
 use crate::plan::Step;
-use crate::request::{Redistribution, ShortReplicas};
+use crate::request::{Redistribution, SHORT_REPLICAS_RISK};
 use crate::topology::{NodeId, format_node_ids};
 use crate::warning::{Warning, WarningKind};
 
@@ -95,7 +95,7 @@ impl Ledger {
     }
 
     pub(crate) fn ignores_short_replicas(&self) -> bool {
-        self.goal.extra_options().short_replicas == ShortReplicas::Ignore
+        self.goal.accepts(SHORT_REPLICAS_RISK)
     }
 
     /// Returns the finding of a plan that goes ahead although it cures nothing.

@@ -1,6 +1,7 @@
 //! Requests for a membership change: the goal, the inventory of hosts, and the options.
 
 mod rate;
+mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,7 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::hook::Hook;
 pub use crate::request::rate::{Rate, RateError};
+use crate::request::stored::StoredOptions;
 use crate::topology::{Address, HostName, NodeId};
+
+/// The name of the risk that [`Streams::Ignore`] accepts.
+pub const STREAMS_RISK: &str = "streams";
+/// The name of the risk that [`ShortReplicas::Ignore`] accepts.
+pub const SHORT_REPLICAS_RISK: &str = "replica-rows";
 
 /// A request for a membership change.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -135,7 +142,7 @@ impl Goal {
             options.install = None;
         }
         if goal.is_repair() {
-            options.short_replicas = ShortReplicas::default();
+            options.accepted.remove(SHORT_REPLICAS_RISK);
         }
         if !matches!(goal, Self::ScaleIn { .. }) {
             options.take_over = false;
@@ -166,6 +173,19 @@ impl Goal {
             Self::WithOptions { options, .. } => options.clone(),
             _ => ExtraOptions::default(),
         }
+    }
+
+    /// Returns `true` if the caller accepts the [risk](crate::assess::risks) that is named after this check.
+    pub fn accepts(&self, check: &str) -> bool {
+        matches!(self, Self::WithOptions { options, .. } if options.accepted.contains(check))
+    }
+
+    /// Returns this goal, which also accepts the risks that are named after `checks`.
+    #[must_use]
+    pub fn accepting<S: Into<String>>(&self, checks: impl IntoIterator<Item = S>) -> Self {
+        let mut options = self.extra_options();
+        options.accepted.extend(checks.into_iter().map(Into::into));
+        self.with(options)
     }
 
     /// Returns `true` if the caller confirms that the machines of the leaving nodes will not return.
@@ -450,7 +470,7 @@ pub enum Streams {
     /// wait.
     #[default]
     Refuse,
-    /// Continue with a warning.
+    /// Continue with a warning. This is a spelling of accepting the risk `streams`.
     Ignore,
 }
 
@@ -462,39 +482,31 @@ pub enum ShortReplicas {
     /// Refuse the change, unless it is the cure. A repair only warns.
     #[default]
     Refuse,
-    /// Continue with a warning. The change may delete the last copy of those rows.
+    /// Continue with a warning. The change may delete the last copy of those rows. This is a spelling of
+    /// accepting the risk `replica-rows`.
     Ignore,
 }
 
 /// Options in addition to [`Options`]. [`Goal::with`] adds them to a request, which makes them part of the
 /// plan and its id.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(from = "StoredOptions", into = "StoredOptions")]
 #[non_exhaustive]
 pub struct ExtraOptions {
-    /// Handling of enabled streams.
-    #[serde(skip_serializing_if = "is_default")]
-    pub streams: Streams,
     /// If set, KWDB is installed on joining hosts that do not have it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub install: Option<Install>,
     /// If set, KWDB's rate limits for copies have this value during the operation.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<Rate>,
     /// The hooks for which the plan has steps.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub hooks: BTreeSet<Hook>,
     /// If `true`, a scale-in adopts the mark that its nodes already have. The caller confirms that no other
     /// run is working on them.
-    #[serde(skip_serializing_if = "is_default")]
     pub take_over: bool,
     /// If `true`, the caller confirms that the machines of dead nodes that [`Goal::Reach`] does not list will
     /// not return. See [`for_observation`](crate::assess::for_observation).
-    #[serde(skip_serializing_if = "is_default")]
     pub unlisted_gone: bool,
-    /// Handling of time-series replicas that lack rows.
-    #[serde(skip_serializing_if = "is_default")]
-    pub short_replicas: ShortReplicas,
+    /// The names of the [risks](crate::assess::risks) that the caller accepts.
+    pub accepted: BTreeSet<String>,
 }
 
 /// Selects the member whose installation is copied to a bare host.
@@ -509,10 +521,24 @@ pub enum Install {
 }
 
 impl ExtraOptions {
-    /// Sets [`streams`](Self#structfield.streams).
+    /// Accepts the risk `streams`, or withdraws that.
     #[must_use]
-    pub fn streams(mut self, streams: Streams) -> Self {
-        self.streams = streams;
+    pub fn streams(self, streams: Streams) -> Self {
+        self.accept_if(streams == Streams::Ignore, STREAMS_RISK)
+    }
+
+    /// Accepts the risk `replica-rows`, or withdraws that.
+    #[must_use]
+    pub fn short_replicas(self, short_replicas: ShortReplicas) -> Self {
+        self.accept_if(short_replicas == ShortReplicas::Ignore, SHORT_REPLICAS_RISK)
+    }
+
+    fn accept_if(mut self, is_accepted: bool, risk: &str) -> Self {
+        if is_accepted {
+            self.accepted.insert(risk.to_owned());
+        } else {
+            self.accepted.remove(risk);
+        }
         self
     }
 

@@ -97,9 +97,11 @@ fn catalogue_as_markdown() -> String {
 
         let severity = severity_cell(check);
         let dagger = if check.describe_repair().starts_with("refused") { "†" } else { "" };
+        let unless =
+            check.risk().map(|risk| format!(", unless `--accept {}`", risk.name)).unwrap_or_default();
         // The index leaves out the exceptions, which follow a semicolon.
         let rule = check.what.split_once("; ").map_or(check.what, |(rule, _)| rule);
-        lines.push(format!("* `{}` ({severity}{dagger}): {rule}\n", check.name));
+        lines.push(format!("* `{}` ({severity}{dagger}{unless}): {rule}\n", check.name));
     }
     lines.concat()
 }

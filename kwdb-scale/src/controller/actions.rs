@@ -27,6 +27,9 @@ impl Controller {
     pub(super) async fn resume(&self, appraisal: &Appraisal, id: &str) -> Result<Operation, Error> {
         let past = appraisal.operation(id)?;
         let mut options = appraisal.resume_options();
+        for risk in appraisal.desired.accepted_risks().filter(|risk| !past.ledger().goal().accepts(risk)) {
+            options = options.accept(risk);
+        }
         if past.withdrawn_at.is_some() {
             options = options.gone(self.hosts_to_give_up(appraisal, past).await);
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kwdb_scale_core::assess::Risk;
 use kwdb_scale_core::request::{ExtraOptions, OldData, Options, ShortReplicas};
 use kwdb_scale_core::topology::HostName;
 
@@ -159,7 +160,8 @@ impl Desired {
     /// Sets the options of every change, by calling the methods of [`Change`] in `set`.
     ///
     /// The controller never gives up data, and decides itself which machines are gone. So `old_data`,
-    /// `short_replicas`, `gone` and `take_over` have no effect here.
+    /// `short_replicas`, `gone` and `take_over` have no effect here. You can [accept](Change::accept) any risk but
+    /// `replica-rows`.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
         let template = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
         let options = Options { old_data: OldData::default(), ..template.options };
@@ -178,6 +180,16 @@ impl Desired {
     }
 
     pub(super) fn with_options(&self, change: Change) -> Change {
-        change.options(self.options).extra_options(self.extra_options.clone())
+        let mut options = self.extra_options.clone();
+        // A misspelled risk is an error for any other change, but must not hold a repair back.
+        if change.goal.is_repair() {
+            options.accepted = self.accepted_risks().cloned().collect();
+        }
+        change.options(self.options).extra_options(options)
+    }
+
+    /// Returns the accepted names that are those of risks.
+    pub(super) fn accepted_risks(&self) -> impl Iterator<Item = &String> {
+        self.extra_options.accepted.iter().filter(|name| Risk::named(name).is_ok())
     }
 }

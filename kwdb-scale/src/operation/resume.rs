@@ -1,5 +1,6 @@
 //! Resumes and undoes operations.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -8,7 +9,7 @@ use kwdb_scale_core::execute::{Awaited, Cancel, Ledger, Progress, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
-use kwdb_scale_core::request::NodeRef;
+use kwdb_scale_core::request::{NodeRef, STREAMS_RISK};
 use kwdb_scale_local::operator;
 
 use super::handle::Operation;
@@ -17,6 +18,7 @@ use super::lost::check_gone;
 use super::spawn::Run;
 use super::start::Configuration;
 use crate::access::expected;
+use crate::change::must_be_acceptable;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history;
@@ -31,7 +33,7 @@ type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(
 #[must_use]
 pub struct ResumeOptions {
     by: Option<String>,
-    ignore_streams: bool,
+    accepted: BTreeSet<String>,
     gone: Vec<NodeRef>,
     /// The caller has decided from the state in which it listed the operation.
     pub(super) needs_listed_state: bool,
@@ -49,9 +51,19 @@ impl ResumeOptions {
         Self { by: Some(who.into()), ..self }
     }
 
-    /// Lets the operation continue while streams are enabled. Their targets will miss rows.
+    /// Accepts a risk for the rest of the operation, as [`Change::accept`](crate::Change::accept) does for all of
+    /// it. The journal records this, so later resumes need not repeat it.
+    ///
+    /// With a name that is no [risk](crate::risks), the resume fails with [`Error::Spec`].
+    pub fn accept(mut self, check: impl Into<String>) -> Self {
+        self.accepted.insert(check.into());
+        self
+    }
+
+    /// Lets the operation continue while streams are enabled. Their targets will miss rows. This is a spelling of
+    /// [`accept("streams")`](Self::accept).
     pub fn ignore_streams(self) -> Self {
-        Self { ignore_streams: true, ..self }
+        self.accept(STREAMS_RISK)
     }
 
     /// States that these machines will never come back, so that the operation no longer waits for them. Name
@@ -174,6 +186,7 @@ impl Cluster {
         work: WorkUnderLock<'a>,
     ) -> BoxFuture<'a, Result<Operation, Error>> {
         Box::pin(async move {
+            must_be_acceptable(&options.accepted)?;
             let _delays_close = self.0.admission.enter().await?;
             let by = options.by.unwrap_or_else(operator);
             let ledger = past.ledger();
@@ -227,9 +240,7 @@ impl Cluster {
                 awaited: Awaited::default(),
                 rows: SharedRows::default(),
             }));
-            if options.ignore_streams {
-                operation.ignore_streams();
-            }
+            operation.accept(options.accepted);
             operation.state_gone(options.gone);
 
             let means = ports.control.means();

@@ -19,7 +19,7 @@ use kwdb_scale_core::plan::plan_assessed;
 use kwdb_scale_core::request::Request;
 use serde_json::{Value, json};
 
-use crate::change::Change;
+use crate::change::{Change, must_be_acceptable};
 use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};
@@ -139,7 +139,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns [`Error::Unreadable`] if the cluster cannot be [observed](Self::observe), and [`Error::Spec`]
-    /// if certificates are requested but the configuration does not allow making them.
+    /// if certificates are requested but the configuration does not allow making them, or if the change
+    /// [accepts](Change::accept) a name that is no risk.
     pub async fn review<'a>(&self, change: impl Into<ReviewRequest<'a>>) -> Result<Review, Error> {
         let ReviewRequest { change, patience, on_wait, rows } = change.into();
         let request = self.request_for(change)?;
@@ -173,6 +174,7 @@ impl Cluster {
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
         let Change { goal, options } = change;
         let mut extra = goal.extra_options();
+        must_be_acceptable(&extra.accepted)?;
         extra.hooks = self.configured_hooks();
         let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
 

@@ -9,7 +9,9 @@ use kwdb_scale::core::request::Options;
 use kwdb_scale::core::rows::{Query, Rows};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, World};
-use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, ResumeOptions, ReviewRequest, Streams};
+use kwdb_scale::{
+    Change, Cluster, Cure, Error, Operation, Plan, ResumeOptions, ReviewRequest, ShortReplicas, Streams,
+};
 
 use crate::switches::Switches as _;
 
@@ -74,6 +76,7 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
         let [reason] = refusal.reasons().collect::<Vec<_>>()[..] else { panic!("{refusal}") };
         assert_eq!(reason.check, "streams", "{reason}");
         assert!(reason.message.starts_with("stream s is enabled"), "{reason}");
+        assert!(reason.to_string().ends_with("add --accept streams"), "{reason}");
 
         let ignoring = cluster.plan_within(change.streams(Streams::Ignore), PATIENCE).await.unwrap();
         assert!(warns_of_streams(&ignoring));
@@ -100,6 +103,46 @@ async fn ignoring_streams_changes_the_plan_id() {
     let details = cluster.details(&plain.observation).await;
     let id_of = |request| plan_with(&plain.observation, &details, request, cluster.policy()).unwrap().id;
     assert_ne!(id_of(&plain.request), id_of(&ignoring.request));
+}
+
+#[test]
+fn older_options_are_spellings_of_accepting_a_risk() {
+    let change = || Change::remove(["n4"]);
+
+    assert_eq!(change().streams(Streams::Ignore), change().accept("streams"));
+    assert_eq!(change().short_replicas(ShortReplicas::Ignore), change().accept("replica-rows"));
+}
+
+#[tokio::test]
+async fn name_that_is_no_risk_is_an_error_that_lists_the_risks() {
+    let cluster = Cluster::simulated(&four_members_and_two_empty_hosts());
+
+    for name in ["members-remain", "stream"] {
+        let error = cluster.plan(Change::remove(["n4"]).accept(name)).await.unwrap_err();
+
+        assert!(matches!(error, Error::Spec(_)), "{error}");
+        assert!(error.to_string().contains("replica-rows, count-crashed, streams"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn risk_that_a_resume_accepts_is_journalled() {
+    let world = four_members_and_two_empty_hosts();
+    let cluster = Cluster::simulated(&world);
+    let change = Change::remove(["n4"]);
+    start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
+    let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
+
+    let misspelled = cluster.resume_with(unfinished.past(), ResumeOptions::default().accept("stream")).await;
+    assert!(matches!(misspelled, Err(Error::Spec(_))));
+
+    let options = ResumeOptions::default().accept("streams").accept("count-crashed");
+    cluster.resume_with(unfinished.past(), options).await.unwrap().wait().await.unwrap();
+
+    let history = cluster.history().await.unwrap();
+    let ledger = history.get(unfinished.past().id()).unwrap().ledger();
+    assert!(ledger.goal().accepts("streams") && ledger.goal().accepts("count-crashed"));
+    assert!(!ledger.plan.request.operation.accepts("streams"));
 }
 
 #[test]

@@ -229,7 +229,10 @@ pub(crate) struct ResumeArgs {
     /// Undo the operation as far as possible, instead of continuing it.
     #[arg(long, conflicts_with = "until")]
     pub(crate) undo: bool,
-    /// Continue although a stream is enabled. Its target will miss rows.
+    /// Continue despite the risk that this check refuses. The journal records that.
+    #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = request::parse_risk, conflicts_with = "undo")]
+    pub(crate) accept: Vec<String>,
+    /// The same as --accept streams.
     #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
     pub(crate) streams: Option<String>,
     /// State that these machines will never come back, so that the operation no longer waits for them. Name

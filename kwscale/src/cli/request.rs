@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
+use kwdb_scale_core::assess::{NotAcceptable, Risk};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::request::{
     Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
@@ -95,7 +96,10 @@ pub(crate) struct RequestOptions {
     /// one.
     #[arg(long, global = true, value_name = "NODES", value_parser = parse_batch, help_heading = "Leaving nodes")]
     pub(crate) batch: Option<NonZeroU32>,
-    /// What to do while a stream is enabled.
+    /// Go ahead despite the risk that this check refuses. The refusal says whether it can be accepted.
+    #[arg(long, global = true, value_name = "CHECK", value_delimiter = ',', value_parser = parse_risk)]
+    pub(crate) accept: Vec<String>,
+    /// What to do while a stream is enabled. To ignore it is to accept streams.
     #[arg(
         long,
         global = true,
@@ -105,7 +109,7 @@ pub(crate) struct RequestOptions {
         help_heading = "Moving data"
     )]
     pub(crate) streams: StreamsArg,
-    /// What to do if a time-series replica lacks rows.
+    /// What to do if a time-series replica lacks rows. To ignore it is to accept replica-rows.
     #[arg(
         long,
         global = true,
@@ -141,6 +145,10 @@ pub(crate) fn names_in(list: &[String]) -> Vec<String> {
     let names: Vec<String> = names.map(str::to_owned).collect();
     // A list of nothing but empty names must fail as an unknown name, and not mean all or none.
     if names.is_empty() { list.to_vec() } else { names }
+}
+
+pub(super) fn parse_risk(text: &str) -> Result<String, NotAcceptable> {
+    Risk::named(text.trim()).map(|risk| risk.name.to_owned())
 }
 
 fn parse_batch(text: &str) -> Result<NonZeroU32, String> {
@@ -355,12 +363,16 @@ impl RequestOptions {
         names
     }
 
-    /// Returns the goal of `change`, including `--streams`, `--install`, `--rate`, `--short-replicas` and
+    /// Returns the goal of `change`, including the accepted risks, `--install`, `--rate` and
     /// `--take-over`. `options` returns the other choices.
     pub(crate) fn goal(&self, change: &ChangeCommand) -> Goal {
         let streams = match self.streams {
             StreamsArg::Refuse => Streams::Refuse,
             StreamsArg::Ignore => Streams::Ignore,
+        };
+        let short_replicas = match self.short_replicas {
+            ShortReplicasArg::Refuse => ShortReplicas::Refuse,
+            ShortReplicasArg::Ignore => ShortReplicas::Ignore,
         };
 
         // `--install` may name the member whose installation is copied. Without a value, any member will do.
@@ -369,11 +381,12 @@ impl RequestOptions {
             .clone()
             .map(|model| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into())));
 
-        let mut options = ExtraOptions::default().streams(streams).install(install).rate(self.rate);
-        options.short_replicas = match self.short_replicas {
-            ShortReplicasArg::Refuse => ShortReplicas::Refuse,
-            ShortReplicasArg::Ignore => ShortReplicas::Ignore,
-        };
+        let mut options = ExtraOptions::default()
+            .streams(streams)
+            .short_replicas(short_replicas)
+            .install(install)
+            .rate(self.rate);
+        options.accepted.extend(self.accept.iter().cloned());
         options.take_over = matches!(change, ChangeCommand::ScaleIn { take_over: true, .. });
         change.operation().with(options)
     }
@@ -456,12 +469,7 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
     if let Some(rate) = extra.rate {
         words.push(format!("--rate {}", rate.to_string().replace(' ', "")));
     }
-    if extra.short_replicas == ShortReplicas::Ignore {
-        words.push("--short-replicas ignore".to_owned());
-    }
-    if extra.streams == Streams::Ignore {
-        words.push("--streams ignore".to_owned());
-    }
+    words.extend(extra.accepted.iter().map(|risk| format!("--accept {}", quote(risk))));
     words.join(" ")
 }
 

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use kwdb_scale::{Cluster, Cure, History, Obstacle, Past, ResumeOptions};
+use kwdb_scale::{Cluster, Cure, History, Obstacle, Past, ResumeOptions, Risk};
 use kwdb_scale_core::execute::{Cancel, Ledger};
 use kwdb_scale_core::ports::Journal as _;
 use kwdb_scale_local::{FileJournal, FileLock};
@@ -70,6 +70,9 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     }
 
     let mut options = ResumeOptions::default().gone(&args.gone);
+    for risk in &args.accept {
+        options = options.accept(risk);
+    }
 
     // The only value of `--streams` is `ignore`.
     if args.streams.is_some() && !args.undo {
@@ -170,6 +173,10 @@ fn confirm_resume(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) 
         ui.say(format_args!("you state that these machines will never come back: {}", args.gone.join(", ")));
     }
 
+    for risk in args.accept.iter().filter_map(|name| Risk::named(name).ok()) {
+        ui.say(format_args!("you accept that {}", risk.harm));
+    }
+
     let question = if is_being_undone(past) {
         "It is being undone. Continue recommissioning its nodes and restoring its settings?"
     } else if !args.undo {
@@ -200,6 +207,7 @@ async fn resume_detached(
     if let Some(how) = &args.streams {
         words.push(format!("--streams={how}").into());
     }
+    words.extend(args.accept.iter().map(|risk| format!("--accept={risk}").into()));
     words.extend(args.gone.iter().map(|machine| format!("--gone={machine}").into()));
     if let Some(until) = args.run.until {
         words.push(format!("--until={until}").into());

@@ -13,7 +13,7 @@ pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
 }
 
 fn checks_refuse_unless_streams_are_ignored(lab: &TestLab<'_>) {
-    lab.kwscale(&["plan", "scale-in", "n4"]).exit(REFUSED).says(&["stream s is enabled", "--streams ignore"]);
+    lab.kwscale(&["plan", "scale-in", "n4"]).exit(REFUSED).says(&["stream s is enabled", "--accept streams"]);
     let check = ["check", "scale-in", "n4", "--streams", "ignore", "--wait-healthy", "90s"];
     lab.kwscale(&check).exit(0).says(&["streams-ignored"]);
 
@@ -28,7 +28,7 @@ fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) 
     lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);
     lab.release();
 
-    running.end(case).exit(STOPPED).says(&["stream s is enabled", "--streams ignore"]);
+    running.end(case).exit(STOPPED).says(&["stream s is enabled", "--accept streams"]);
     assert_eq!(lab.status().class(4), "leaving");
 }
 
@@ -36,7 +36,7 @@ fn resume_that_ignores_streams_reports_the_gap(lab: &TestLab<'_>) {
     // The text ends with the first digits of a year.
     let gap = "rows may be missing from 20";
 
-    let resumed = lab.kwscale(&["resume", "--yes", "--streams", "ignore"]);
+    let resumed = lab.kwscale(&["resume", "--yes", "--accept", "streams"]);
     resumed.exit(0).says(&[&format!("stream s was enabled during the change: {gap}")]);
     assert_eq!(lab.status().class(4), "removed");
 

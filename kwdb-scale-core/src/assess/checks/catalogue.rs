@@ -11,9 +11,10 @@ use super::{
     script, series, series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
-use crate::assess::{Context, Severity};
+use crate::assess::{Context, Risk, Severity};
 use crate::comparison;
 use crate::observation::Mismatch;
+use crate::request::{SHORT_REPLICAS_RISK, STREAMS_RISK};
 
 const NO: Option<Severity> = None;
 const INFO: Option<Severity> = Some(Severity::Info);
@@ -32,6 +33,22 @@ const TS_DISK_SLOWS: &str = "ts-disk-slows";
 pub(crate) const SERIES_DISK_CHECKS: [&str; 2] = [TS_DISK_FULL, TS_DISK_SLOWS];
 
 const PAGE: &str = "KWDB page \"Cluster Scaling\"";
+
+/// The risks that a caller can accept. No other refusal can be overridden.
+static RISKS: &[Risk] = &[
+    Risk {
+        name: SHORT_REPLICAS_RISK,
+        harm: "the change can delete the last copy of some rows",
+        lowers: &[comparison::CHECK, comparison::UNSETTLED_CHECK, comparison::FAILURE_CHECK],
+    },
+    // This allows another count of the member. A new crash still refuses the change.
+    Risk {
+        name: comparison::CRASH_CHECK,
+        harm: "a member that a count has crashed is counted again, and may crash again",
+        lowers: &[],
+    },
+    Risk { name: STREAMS_RISK, harm: "the targets of streams miss rows", lowers: &[STREAMS_RISK] },
+];
 
 /// Every check, in the order in which findings are listed.
 static CATALOGUE: &[Check] = &[
@@ -686,8 +703,8 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: comparison::CHECK,
-        what: "no time-series replica lacks rows; only a warning if the change is the cure, in a take-over, with \
-               `--short-replicas ignore`, or if `ts.dedup.rule` keeps duplicates",
+        what: "no time-series replica lacks rows; only a warning if the change is the cure, in a take-over, or if \
+               `ts.dedup.rule` keeps duplicates",
         source: "time-series files are not synced (ts_io.cpp), and the lease holder sends each copy \
                  (replica_command.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
@@ -699,8 +716,8 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: comparison::UNSETTLED_CHECK,
-        what: "every difference between counts of rows was confirmed or refuted; only a warning in a take-over, with \
-               `--short-replicas ignore`, or if `ts.dedup.rule` keeps duplicates",
+        what: "every difference between counts of rows was confirmed or refuted; only a warning in a take-over, or \
+               if `ts.dedup.rule` keeps duplicates",
         source: "unknown is never a pass",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
         repair: Warns,
@@ -722,7 +739,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: comparison::FAILURE_CHECK,
-        what: "in a comparison of all ranges, the rows of each could be counted; `--short-replicas ignore` compares \
+        what: "in a comparison of all ranges, the rows of each could be counted; `--accept replica-rows` compares \
                only a sample",
         source: "unknown is never a pass, and an old table takes long to count (ts_iterator_v2_impl.cpp)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
@@ -778,7 +795,7 @@ static CATALOGUE: &[Check] = &[
         run: replica_rows::note_whole_comparison,
     },
     Check {
-        name: "streams",
+        name: STREAMS_RISK,
         what: "no stream is enabled; a repair gets `streams-ignored` instead",
         source: "a stream pins the nodes that run when it is switched on (sql/stream_job.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
@@ -790,7 +807,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "streams-ignored",
-        what: "the same with `--streams ignore` or `--gone`, or if streams are not reported",
+        what: "the same with `--accept streams` or `--gone`, or if streams are not reported",
         source: "a repair must not wait",
         severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
         repair: Same,
@@ -2264,6 +2281,11 @@ pub fn catalogue() -> &'static [Check] {
     CATALOGUE
 }
 
+/// Returns every risk that a caller can accept.
+pub fn risks() -> &'static [Risk] {
+    RISKS
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -2271,6 +2293,13 @@ mod tests {
     fn can_refuse(check: &Check) -> bool {
         let Severities { scale_out, scale_in, replace, nothing } = check.severities;
         [scale_out, scale_in, replace, nothing].contains(&REFUSE)
+    }
+
+    #[test]
+    fn every_risk_names_only_checks_that_can_refuse() {
+        for name in RISKS.iter().flat_map(|risk| risk.lowers.iter().chain([&risk.name])) {
+            assert!(CATALOGUE.iter().any(|check| check.name == *name && can_refuse(check)), "{name}");
+        }
     }
 
     #[test]

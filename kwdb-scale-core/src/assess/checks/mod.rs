@@ -48,8 +48,8 @@ mod zones;
 pub(crate) use capacity::REBALANCE_LIMIT;
 pub(super) use capacity::{FULL, store_load};
 pub(crate) use catalogue::SERIES_DISK_CHECKS;
-pub use catalogue::catalogue;
 pub(super) use catalogue::is_health;
+pub use catalogue::{catalogue, risks};
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub use localities::survives_loss_of_a_zone;
@@ -62,8 +62,9 @@ pub(crate) use stores::{OldDataOf, is_foreign};
 pub(crate) use streams::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
 pub(crate) use subjects::is_installed_by;
 
-use super::{Choice, Context, Finding, OperationKind, Remedy, Retry, Severity};
+use super::{Choice, Context, Finding, OperationKind, Remedy, Retry, Risk, Severity};
 use crate::fact::Fact;
+use crate::request::Goal;
 use crate::topology::HostName;
 
 /// The fact named in [`Retry::WhenFactChanges`] if a host, a node or an issuer has not answered.
@@ -193,6 +194,11 @@ impl Check {
         }
     }
 
+    /// Returns the risk that a caller can accept to turn this check's refusals into warnings.
+    pub fn risk(&self) -> Option<&'static Risk> {
+        risks().iter().find(|risk| risk.lowers.contains(&self.name))
+    }
+
     pub(super) fn runs(&self, when: When) -> bool {
         self.when.contains(&when)
     }
@@ -226,7 +232,13 @@ impl Check {
         let Some(severity) = self.severity_in(context) else { return Vec::new() };
 
         let mut findings = Vec::new();
-        for problem in (self.run)(context) {
+        for mut problem in (self.run)(context) {
+            if severity.min(problem.at_most) == Severity::Refuse
+                && let Some(risk) = self.risk()
+            {
+                problem = problem.unless_accepted(risk, &context.request.operation);
+            }
+
             let retry = problem.retry_in(context);
             let Problem { message, evidence, cure, remedies, at_most, lasts, .. } = problem;
 
@@ -326,6 +338,15 @@ impl Problem {
     fn warn_if(mut self, is_mild: bool) -> Self {
         self.at_most = if is_mild { Severity::Warn } else { Severity::Refuse };
         self
+    }
+
+    /// Turns a refusal into a warning if `goal` accepts its risk, and otherwise says how to accept it.
+    fn unless_accepted(self, risk: &Risk, goal: &Goal) -> Self {
+        if goal.accepts(risk.name) {
+            return self.evidence([format!("the request accepts that {}", risk.harm)]).warn_if(true);
+        }
+        let cure = risk.offer_after(self.cure.as_deref());
+        self.cure(cure)
     }
 
     fn note_if(mut self, is_harmless: bool) -> Self {

@@ -15,12 +15,11 @@ use crate::fact::Fact;
 use crate::health::range_health;
 use crate::observation::Observation;
 use crate::policy::{DEDUP_RULE, FOLLOWER_READS, MIN_MEMBERS, RANGE_CACHE, TS_REBALANCE, is_default};
-use crate::request::{Goal, ShortReplicas};
+use crate::request::SHORT_REPLICAS_RISK;
 use crate::topology::{NodeClass, NodeId, StartMode, format_node_ids};
 use crate::words::about;
 
-const OVERRIDDEN: &str =
-    "the refusal is overridden, so this change can delete the last copy of these rows; copy the stores first";
+const OVERRIDDEN: &str = "copy the stores before this change begins";
 
 const START_MEMBERS: &str =
     "first start the members that are down, because they may have the best copy, and compare again";
@@ -92,7 +91,7 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     let (further_advice, remedies) = match only_short_node {
         _ if cx.is_repair() => (Some(cure_before_repair(cx)), Vec::new()),
         Some(node) if is_cure => (Some(describe_cure(node)), Vec::new()),
-        _ if ignores_short_replicas(&cx.request.operation) => (Some(OVERRIDDEN.to_owned()), Vec::new()),
+        _ if cx.request.operation.accepts(SHORT_REPLICAS_RISK) => (Some(OVERRIDDEN.to_owned()), Vec::new()),
         _ if cx.obs.of_class(NodeClass::Dead).next().is_some() => {
             (Some(START_MEMBERS.to_owned()), Vec::new())
         }
@@ -129,8 +128,7 @@ pub(super) fn find_failed_counts(cx: &Context<'_>) -> Vec<Problem> {
     let tables = list_tables(rows.failed.iter().map(|count| count.table.as_str()));
     let cure = format!(
         "if the counts time out, raise statement_timeout and deadline under [sql], such as to \"2m\" and \"3m\", \
-         until status --rows can count {tables}; to compare only a sample, and accept that a short replica may be \
-         copied, make a new plan with --short-replicas ignore"
+         until status --rows can count {tables}"
     );
     let evidence = truncated_list(&rows.failed, cx.policy.list_ranges);
     vec![Problem::new(describe_failures(&rows.failed)).evidence(evidence).cure(cure)]
@@ -159,8 +157,7 @@ pub(super) fn warn_of_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
 /// Returns `true` if the change is not refused for short replicas, even if it cures none. In a take-over the
 /// replicas move anyway, and a refusal would only leave them without the guard.
 fn goes_ahead(cx: &Context<'_>) -> bool {
-    let goal = &cx.request.operation;
-    goal.takes_over() || ignores_short_replicas(goal)
+    cx.request.operation.takes_over()
 }
 
 /// Returns the advice to write the rows again, unless that would do harm or nothing.
@@ -179,10 +176,6 @@ pub(crate) fn advise_rewrite(obs: &Observation) -> Option<String> {
         ));
     }
     Some(advice)
-}
-
-fn ignores_short_replicas(goal: &Goal) -> bool {
-    goal.extra_options().short_replicas == ShortReplicas::Ignore
 }
 
 fn doubts(rows: &Comparison) -> Vec<String> {
@@ -267,8 +260,7 @@ fn advise_removal(cx: &Context<'_>, short: &[ShortReplica], node: NodeId) -> (Op
 fn advise_copying_stores(why: NoRewrite) -> String {
     format!(
         "no cure is known for several nodes, because {why}; SET CLUSTER SETTING {TS_REBALANCE} = false; then stop each \
-         member in turn and copy its store, because an export reads only the lease holders; to accept that a change can \
-         delete the last copy of these rows, add --short-replicas ignore"
+         member in turn and copy its store, because an export reads only the lease holders"
     )
 }
 

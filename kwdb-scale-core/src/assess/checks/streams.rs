@@ -2,15 +2,14 @@
 
 use super::Problem;
 use crate::assess::Context;
-use crate::assess::streams::refused_stream_cure;
 pub(crate) use crate::assess::streams::{SWITCH_STREAMS_OFF, enabled_streams};
 use crate::fact::Fact;
-use crate::request::{Goal, Streams};
+use crate::request::{Goal, STREAMS_RISK};
 use crate::rows::StreamRow;
 
 /// Returns `true` if enabled streams only cause a warning.
 pub(crate) fn ignores_streams(goal: &Goal) -> bool {
-    goal.is_repair() || goal.extra_options().streams == Streams::Ignore
+    goal.is_repair() || goal.accepts(STREAMS_RISK)
 }
 
 fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
@@ -32,9 +31,7 @@ pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let streams = cx.details.streams.as_ref();
-    Vec::from_iter(
-        streams.and_then(enabled_streams_problem).map(|problem| problem.cure(refused_stream_cure())),
-    )
+    Vec::from_iter(streams.and_then(enabled_streams_problem).map(|problem| problem.cure(SWITCH_STREAMS_OFF)))
 }
 
 /// Warns of streams that do not refuse the change: the request ignores them, or they are not reported.

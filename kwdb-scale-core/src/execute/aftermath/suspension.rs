@@ -6,7 +6,7 @@ use crate::fact::Fact;
 use crate::journal::Ledger;
 use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
-use crate::request::{ExtraOptions, Goal, NodeRef, Options, Request};
+use crate::request::{Goal, NodeRef, Options, Request};
 use crate::topology::{NodeClass, NodeId};
 
 impl Plan {
@@ -74,14 +74,15 @@ impl Ledger {
         if hosts.is_empty() && nodes.is_empty() {
             hosts.clone_from(&self.plan.change.add);
         }
-        Request { operation: Goal::Replace { nodes, hosts }, ..self.plan.request.clone() }
+        let operation = Goal::Replace { nodes, hosts }.accepting(self.goal.extra_options().accepted);
+        Request { operation, ..self.plan.request.clone() }
     }
 
     pub(in crate::execute) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
         let Options { finish, drain, pace, batch, .. } = self.plan.request.options;
         let goal = Goal::ScaleIn { nodes: nodes.into_iter().map(NodeRef::Id).collect() };
         Request {
-            operation: goal.with(ExtraOptions::default().streams(self.goal.extra_options().streams)),
+            operation: goal.accepting(self.goal.extra_options().accepted),
             inventory: self.plan.request.inventory.clone(),
             options: Options { finish, drain, pace, batch, ..Options::default() },
         }

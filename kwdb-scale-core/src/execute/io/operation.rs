@@ -1,5 +1,6 @@
 //! Begins, resumes and runs an operation.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -241,12 +242,13 @@ impl Operation {
         self.driver.hook_runner = Some(runner);
     }
 
-    /// Lets the operation continue while streams are enabled, like
-    /// [`Streams::Ignore`](crate::request::Streams::Ignore) in its request.
+    /// Accepts the [risks](crate::assess::risks) with these names, as if the request did.
     ///
     /// The journal records this, so it also holds after later interruptions.
-    pub fn ignore_streams(&mut self) {
-        self.driver.machine.ignore_streams();
+    pub fn accept(&mut self, checks: BTreeSet<String>) {
+        if !checks.is_empty() {
+            self.driver.machine.accept(checks);
+        }
     }
 
     /// Lets this run of a repair count no rows. Has no effect on any other operation.

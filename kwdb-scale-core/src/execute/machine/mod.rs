@@ -19,7 +19,7 @@ mod tests;
 mod transition;
 mod waits;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use jiff::Timestamp;
 
@@ -144,8 +144,8 @@ impl Machine {
         self.state.comparisons.doubt(ranges);
     }
 
-    pub(super) fn ignore_streams(&mut self) {
-        self.record(Record::StreamsIgnored);
+    pub(super) fn accept(&mut self, checks: BTreeSet<String>) {
+        self.record(Record::Accepted { checks });
     }
 
     /// Turns the run into an undo, so that dead nodes can be removed.

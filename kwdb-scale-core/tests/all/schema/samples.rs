@@ -63,6 +63,7 @@ pub(super) fn sample_plans() -> Vec<Plan> {
     let mut options = ExtraOptions::default().streams(Streams::Ignore);
     options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
     options.take_over = true;
+    options.accepted.extend(["count-crashed", "replica-rows"].map(str::to_owned));
     odd.request.operation = odd.request.operation.with(options);
     odd.steps.push(Step::Hook { hook: Hook::Leaving, node: NodeId(4).into() });
     odd.steps.extend([Step::Enable { host: host(5) }, fixture::install(5)]);
@@ -390,6 +391,7 @@ pub(super) fn sample_records() -> Vec<Record> {
         )
         .unwrap(),
         Record::StreamsIgnored,
+        Record::Accepted { checks: ["streams".to_owned()].into() },
         Record::Suspending { since: now() },
         Record::Continued,
         Record::GaveWay,

@@ -152,7 +152,7 @@ async fn range_that_fails_alone_refuses_the_change_and_names_its_cure() {
 
     plant.assert_refused_unchanged(&operation, &stopped);
     assert!(has_warning(&stopped, WarningKind::RowsNotCompared));
-    for words in ["plant.old", "statement_timeout and deadline", "--short-replicas ignore"] {
+    for words in ["plant.old", "statement_timeout and deadline", "--accept replica-rows"] {
         assert!(stopped.to_string().contains(words), "{stopped}");
     }
     assert_eq!(plant.finding(scale_in(), "count-failed").await.severity, Severity::Refuse);

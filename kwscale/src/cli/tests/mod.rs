@@ -28,6 +28,25 @@ fn parses_a_scale_in_whose_options_follow_its_nodes() {
 }
 
 #[test]
+fn only_a_risk_can_be_accepted() {
+    let goal_of = |line: &str| {
+        let Command::Plan { options, change } = Cli::try_parse_from(line.split(' ')).unwrap().command else {
+            panic!("not a plan")
+        };
+        options.goal(&change)
+    };
+    assert_eq!(
+        goal_of("kwscale plan scale-in --accept streams,replica-rows 4"),
+        goal_of("kwscale plan scale-in 4 --streams ignore --short-replicas ignore")
+    );
+
+    for line in ["kwscale check scale-in 4 --accept members-remain", "kwscale resume --accept stream"] {
+        let error = Cli::try_parse_from(line.split(' ')).unwrap_err().to_string();
+        assert!(error.contains("these are: replica-rows, "), "{error}");
+    }
+}
+
+#[test]
 fn host_after_wipe_old_data_is_not_taken_for_its_optional_value() {
     let cli = Cli::try_parse_from("kwscale plan scale-out --wipe-old-data n5".split(' ')).unwrap();
     let Command::Plan { options, .. } = cli.command else { panic!("not a plan") };

@@ -35,7 +35,7 @@ pub(in crate::execute) fn block_if_enabled(ctx: &mut Ctx<'_>) -> Option<Verdict>
     }
     let next = vec![
         SWITCH_STREAMS_OFF.to_owned(),
-        "or accept missing rows: add --streams ignore to resume".to_owned(),
+        "or accept missing rows: add --accept streams to resume".to_owned(),
     ];
     Some(Verdict::stop_with(StopReason::Streams, message, Vec::new(), next))
 }

@@ -1,0 +1,54 @@
+//! The risks that a caller can accept by name.
+
+use std::fmt;
+
+use super::checks::risks;
+
+/// A risk of lost rows, a false answer, a leak or a lost quorum, for which a change is refused unless its request
+/// [accepts](crate::request::Goal::accepts) it. [`risks`] lists them.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Risk {
+    /// The name by which it is accepted, which is that of a check.
+    pub name: &'static str,
+    /// What can happen, as a clause.
+    pub harm: &'static str,
+    /// The checks whose refusals become warnings.
+    pub lowers: &'static [&'static str],
+}
+
+impl Risk {
+    /// Returns the risk with this name.
+    ///
+    /// # Errors
+    /// [`NotAcceptable`] if there is no such check, or if its refusals cannot be accepted.
+    pub fn named(name: &str) -> Result<&'static Self, NotAcceptable> {
+        risks().iter().find(|risk| risk.name == name).ok_or_else(|| NotAcceptable { name: name.to_owned() })
+    }
+
+    /// Returns `cure`, followed by the way to accept this risk instead.
+    pub(crate) fn offer_after(&self, cure: Option<&str>) -> String {
+        let offer = format!("to accept that {}, add --accept {}", self.harm, self.name);
+        match cure {
+            Some(cure) => format!("{cure}; or, {offer}"),
+            None => offer,
+        }
+    }
+}
+
+/// The error for a name that is not that of a [`Risk`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct NotAcceptable {
+    /// The name.
+    pub name: String,
+}
+
+impl fmt::Display for NotAcceptable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = Vec::from_iter(risks().iter().map(|risk| risk.name)).join(", ");
+        write!(f, "{:?} is no risk that can be accepted; these are: {names}", self.name)
+    }
+}
+
+impl std::error::Error for NotAcceptable {}
