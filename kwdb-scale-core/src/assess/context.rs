@@ -129,6 +129,12 @@ impl<'a> Context<'a> {
         self.request.operation.is_repair()
     }
 
+    /// Returns `true` if the leaving nodes are marked already. Their replicas move anyway, so the change creates no
+    /// risk that comes from that, and a refusal would only leave them without the guard.
+    pub(super) fn takes_over(&self) -> bool {
+        self.request.operation.takes_over()
+    }
+
     /// Returns `true` if this node leaves and the caller states that its machine will not come back.
     pub(crate) fn states_gone(&self, node: &Node) -> bool {
         self.is_repair() && self.change.remove.contains(&node.id)

@@ -6,7 +6,7 @@ use kwdb_scale::core::policy::TS_DEAD_REBALANCE;
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, NodeId, Pace, Redistribution};
+use kwdb_scale::{Change, Cluster, NodeId, Pace, Redistribution, Severity};
 use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::Layout;
@@ -43,11 +43,34 @@ async fn removal_warns(world: &World, check: &str) -> bool {
 /// `ts.dedup.rule` says what KWDB does with duplicate time-series rows. If it keeps them, moving a range can
 /// double rows.
 #[tokio::test]
-async fn plan_warns_if_moves_would_double_rows() {
+async fn change_whose_moves_would_double_rows_is_refused_unless_that_is_accepted() {
     let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 1 }.with_empty_host();
     world.cluster().set_setting("ts.dedup.rule", "keep.experimental").unwrap();
 
-    assert!(removal_warns(&world, "ts-duplicates").await);
+    assert_refuses_only_what_is_not_accepted_or_urgent(&world, "ts-duplicates").await;
+}
+
+/// A killed rewrite leaves this setting on.
+#[tokio::test]
+async fn change_is_refused_while_queries_could_read_its_empty_replicas() {
+    let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 1 }.with_empty_host();
+    world.cluster().set_setting("kv.kvserver.qps_ts_follower_read_threshold", "0.000001").unwrap();
+
+    assert_refuses_only_what_is_not_accepted_or_urgent(&world, "random-replicas").await;
+}
+
+async fn assert_refuses_only_what_is_not_accepted_or_urgent(world: &World, check: &str) {
+    let cluster = Cluster::simulated(world);
+    let severity_for = async |change| cluster.review(change).await.unwrap().assessment.verdicts()[check];
+
+    for change in [Change::add(["n5"]), Change::remove(["n4"])] {
+        assert_eq!(severity_for(change.clone()).await, Severity::Refuse);
+        assert_eq!(severity_for(change.accept(check)).await, Severity::Warn);
+    }
+
+    world.kill("n4");
+    world.advance(Duration::from_secs(60));
+    assert_eq!(severity_for(Change::remove(["n4"]).gone()).await, Severity::Warn);
 }
 
 #[tokio::test]

@@ -185,10 +185,15 @@ async fn plan_that_keeps_all_zones_only_shows_their_members() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn plan_that_removes_the_third_zone_warns_of_a_majority_in_one_zone() {
+async fn removal_of_the_third_zone_is_refused_unless_a_majority_in_one_zone_is_accepted() {
     // Each letter is the zone of one host. With two zones left, one holds two of a range's three replicas.
-    let plan = plan_in_zones(ZoneLetters { members: "aaabbc", spare: "" }, Change::remove(["n6"])).await;
+    let cluster = Cluster::simulated(&world_in_zones(ZoneLetters { members: "aaabbc", spare: "" }));
+    let change = Change::remove(["n6"]);
+
+    let refused = cluster.plan_within(change.clone(), PATIENCE).await.unwrap_err();
+    assert!(refused.to_string().contains("add --accept locality-majority"), "{refused}");
+
+    let plan = cluster.plan_within(change.accept("locality-majority"), PATIENCE).await.unwrap();
 
     assert_shows_members_per_zone(&plan, "zone=c 1 → 0, zone=a 3 → 3, zone=b 2 → 2");
     assert!(warns_of_a_majority_in_one_zone(&plan), "{plan}");

@@ -1,6 +1,6 @@
 //! A lab whose nodes are in zones.
 
-use crate::support::Case;
+use crate::support::{Case, REFUSED};
 
 const SPEED: u32 = 20;
 
@@ -9,9 +9,11 @@ pub(crate) fn check_shows_the_node_count_of_each_zone(case: &Case) {
     let lab = case.lab(4, SPEED, &["--zones", "3"]);
     lab.lab_command("add", &[]);
 
-    // Only two zones remain, so `locality-majority` warns that one of them gets two of a range's three
-    // replicas.
-    lab.kwscale(&["check", "replace", "n3", "--with", "n5", "--wait-healthy", "90s"])
+    // Only two zones remain, so one of them gets two of a range's three replicas.
+    let check = ["check", "replace", "n3", "--with", "n5", "--wait-healthy", "90s"];
+    lab.kwscale(&check).exit(REFUSED).says(&["--accept locality-majority"]);
+
+    lab.kwscale(&[&check[..], &["--accept", "locality-majority"]].concat())
         .exit(0)
         .says(&["zone=z2 1 → 2, zone=z3 1 → 0, zone=z1 2 → 2", "locality-majority"]);
 }

@@ -48,6 +48,27 @@ static RISKS: &[Risk] = &[
         lowers: &[],
     },
     Risk { name: STREAMS_RISK, harm: "the targets of streams miss rows", lowers: &[STREAMS_RISK] },
+    Risk { name: "random-replicas", harm: "queries may read empty replicas", lowers: &["random-replicas"] },
+    Risk {
+        name: "ts-duplicates",
+        harm: "rows that are written meanwhile may be doubled",
+        lowers: &["ts-duplicates"],
+    },
+    Risk {
+        name: "locality-majority",
+        harm: "the loss of one zone stops those ranges",
+        lowers: &["locality-majority"],
+    },
+    Risk {
+        name: "locality-machine",
+        harm: "the loss of one machine can stop ranges, and lose their rows",
+        lowers: &["locality-machine"],
+    },
+    Risk {
+        name: Mismatch::FOREIGN_LOG_CHECK,
+        harm: "the data of another cluster may be deleted",
+        lowers: &[Mismatch::FOREIGN_LOG_CHECK],
+    },
 ];
 
 /// Every check, in the order in which findings are listed.
@@ -513,10 +534,11 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "locality-majority",
-        what: "no range gets a majority of its replicas in one zone, unless it has one now",
+        what: "no range gets a majority of its replicas in one zone, unless it has one now; only a warning in a \
+               take-over",
         source: "diversity ranks above balance (allocator_scorer.go)",
-        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
-        repair: Same,
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
+        repair: Warns,
         inputs: &[Cluster, Hosts],
         when: &[Plan, Start, Round],
         subject: None,
@@ -546,10 +568,11 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "locality-machine",
-        what: "nodes that share a machine have a locality that says so",
+        what: "nodes that share a machine have a locality that says so; only a warning unless the change starts the first \
+               node that has none",
         source: "the default locality differs by node, and the installer of V3.3.0 can put several on a machine",
-        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
-        repair: Same,
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
+        repair: Warns,
         inputs: &[Cluster, Hosts],
         when: &[Plan, Start, Round],
         subject: None,
@@ -703,8 +726,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: comparison::CHECK,
-        what: "no time-series replica lacks rows; only a warning if the change is the cure, in a take-over, or if \
-               `ts.dedup.rule` keeps duplicates",
+        what: "no time-series replica lacks rows; only a warning if the change is the cure, or in a take-over",
         source: "time-series files are not synced (ts_io.cpp), and the lease holder sends each copy \
                  (replica_command.go)",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
@@ -716,8 +738,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: comparison::UNSETTLED_CHECK,
-        what: "every difference between counts of rows was confirmed or refuted; only a warning in a take-over, or \
-               if `ts.dedup.rule` keeps duplicates",
+        what: "every difference between counts of rows was confirmed or refuted; only a warning in a take-over",
         source: "unknown is never a pass",
         severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
         repair: Warns,
@@ -758,19 +779,19 @@ static CATALOGUE: &[Check] = &[
         inputs: &[Cluster],
         when: &[Status],
         subject: None,
-        run: replica_rows::warn_of_follower_reads,
+        run: replica_rows::find_follower_reads,
     },
     Check {
         name: "random-replicas",
         what: "before a change: that setting is not left on, because a query could then read a new replica that is still \
                empty",
         source: "a scan chooses among all replicas, learners included (distsql_physical_planner.go)",
-        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
-        repair: Same,
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
+        repair: Warns,
         inputs: &[Cluster],
         when: &[Plan, Start],
         subject: None,
-        run: replica_rows::warn_of_follower_reads,
+        run: replica_rows::find_follower_reads,
     },
     Check {
         name: comparison::EXTENT_CHECK,
@@ -921,10 +942,10 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: Mismatch::FOREIGN_LOG_CHECK,
-        what: "the log in a store that the plan clears names no other cluster",
+        what: "the log in a store that the plan deletes names no other cluster; only a warning if it is moved aside",
         source: "KWDB's clog.go",
-        severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
-        repair: Same,
+        severities: Severities { scale_out: REFUSE, scale_in: NO, replace: REFUSE, nothing: NO },
+        repair: Warns,
         inputs: &[Cluster, Hosts],
         when: &[Plan, Start],
         subject: None,
@@ -1853,12 +1874,12 @@ static CATALOGUE: &[Check] = &[
         name: "ts-duplicates",
         what: "`ts.dedup.rule` does not keep duplicates",
         source: "a move beside a writer doubles rows (replica_raftstorage.go)",
-        severities: Severities { scale_out: WARN, scale_in: WARN, replace: WARN, nothing: NO },
-        repair: Same,
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
+        repair: Warns,
         inputs: &[Cluster],
         when: &[Plan, Start],
         subject: None,
-        run: series::warn_moves_may_double_rows,
+        run: series::check_moves_double_no_rows,
     },
     Check {
         name: "ts-space",

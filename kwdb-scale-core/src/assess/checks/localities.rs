@@ -163,7 +163,7 @@ pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     );
     let cure =
         "keep members in at least three zones; ranges with five replicas need two members in two of them";
-    vec![Problem::new(message).cure(cure)]
+    vec![Problem::new(message).cure(cure).warn_if(cx.takes_over())]
 }
 
 /// Returns the replication factors whose ranges will have most replicas in one zone after the change, each
@@ -307,14 +307,39 @@ pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
 /// Finds machines with several nodes whose localities do not set them apart from the other machines. KWDB may
 /// then put most replicas of a range on one machine.
 ///
-/// Nodes on loopback addresses are ignored, because such a cluster has only one machine anyway.
+/// That refuses only a change that creates this risk, because KWDB's installer can leave a cluster with it.
 pub(super) fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
 
+    let before = unlabelled_machines(cx, Member::list(cx.obs, cx.members_before(), &[]));
+    let after = unlabelled_machines(cx, Member::list(cx.obs, cx.staying.iter().copied(), &cx.change.add));
+    let is_new_risk = before.is_empty() && !cx.change.add.is_empty();
+
+    let mut problems = Vec::new();
+    for (machine, nodes) in after {
+        let message = format!(
+            "{nodes} nodes share the machine {machine}, and their localities do not say so: a range can have its \
+             majority there"
+        );
+        let cure =
+            "start the nodes of each machine with the same --locality, and another one on each machine";
+        problems.push(Problem::new(message).cure(cure).warn_if(!is_new_risk));
+    }
+    problems
+}
+
+/// Returns the machines with several of the `members` that KWDB cannot tell from the other machines, each with its
+/// number of nodes.
+///
+/// Nodes on loopback addresses are ignored, because such a cluster has only one machine anyway.
+fn unlabelled_machines<'a>(
+    cx: &Context<'a>,
+    members: Vec<(Member, Option<&Locality>)>,
+) -> Vec<(&'a str, usize)> {
     let mut machines: BTreeMap<&str, Vec<&[Tier]>> = BTreeMap::new();
-    for (member, locality) in Member::list(cx.obs, cx.staying.iter().copied(), &cx.change.add) {
+    for (member, locality) in members {
         let address = match &member {
             Member::Node(id) => cx.obs.nodes.get(id).and_then(|node| node.address.known()),
             Member::Host(host) => cx.request.inventory.hosts.get(host).map(|entry| &entry.address),
@@ -324,24 +349,17 @@ pub(super) fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
 
-    let mut problems = Vec::new();
+    let mut found = Vec::new();
     for (machine, on_machine) in machines.iter().filter(|(_, on_machine)| on_machine.len() > 1) {
         let elsewhere = machines.iter().filter(|(other, _)| *other != machine).flat_map(|(_, tiers)| tiers);
         let everywhere = Vec::from_iter(on_machine.iter().chain(elsewhere).copied());
         // KWDB can tell the machine from the others only if its nodes share more leading tiers than all nodes
         // do, such as `rack=1` when the others have `rack=2`.
         if tiers_shared_by_all(on_machine) <= tiers_shared_by_all(&everywhere) {
-            let message = format!(
-                "{} nodes share the machine {machine}, and their localities do not say so: a range can have its \
-                 majority there",
-                on_machine.len()
-            );
-            let cure =
-                "start the nodes of each machine with the same --locality, and another one on each machine";
-            problems.push(Problem::new(message).cure(cure));
+            found.push((*machine, on_machine.len()));
         }
     }
-    problems
+    found
 }
 
 fn tiers_shared_by_all(localities: &[&[Tier]]) -> usize {

@@ -74,20 +74,25 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
         .evidence(truncated_list(&rows.short, cx.policy.list_ranges))
         .evidence(doubts(rows));
 
-    if let Some(rule) = rule_that_keeps_duplicates(cx.obs)
-        && !cx.is_repair()
-    {
-        let cure = format!(
-            "{DEDUP_RULE} is {rule}, so the larger replica may have doubled rows instead; if a node has lost power, \
-             copy the stores before any change"
-        );
-        return vec![problem.cure(cure).warn_if(true)];
-    }
-
-    let rewrite = advise_rewrite(cx.obs);
     let short_nodes = rows.short_nodes();
     let only_short_node = short_nodes.first().copied().filter(|_| short_nodes.len() == 1);
     let is_cure = only_short_node.is_some_and(|node| is_cure(cx, &rows.short, node));
+
+    // Removing the only short node copies the larger replicas, which can spread doubled rows but loses none.
+    if let Some(rule) = rule_that_keeps_duplicates(cx.obs)
+        && !cx.is_repair()
+    {
+        let mut cure = format!(
+            "{DEDUP_RULE} is {rule}, so the larger replica may have doubled rows instead; if a node has lost power, \
+             copy the stores before any change"
+        );
+        if let Some(node) = only_short_node.filter(|_| !is_cure && cx.obs.members().len() > MIN_MEMBERS) {
+            cure.push_str(&format!("; `scale-in {}` keeps the larger replicas", node.0));
+        }
+        return vec![problem.cure(cure).warn_if(is_cure || cx.takes_over())];
+    }
+
+    let rewrite = advise_rewrite(cx.obs);
     let (further_advice, remedies) = match only_short_node {
         _ if cx.is_repair() => (Some(cure_before_repair(cx)), Vec::new()),
         Some(node) if is_cure => (Some(describe_cure(node)), Vec::new()),
@@ -100,7 +105,7 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     };
 
     let cure = Vec::from_iter(rewrite.into_iter().chain(further_advice)).join("; ");
-    vec![problem.cure(cure).remedies(remedies).warn_if(is_cure || goes_ahead(cx))]
+    vec![problem.cure(cure).remedies(remedies).warn_if(is_cure || cx.takes_over())]
 }
 
 /// Reports the nodes that may lack rows, unless they are known to in another range.
@@ -118,7 +123,7 @@ pub(super) fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
         .evidence(rows.not_compared.iter().cloned())
         .cure("compare again with status --rows, once every node has caught up and the cluster is less busy")
         .after_secs(10);
-    vec![problem.warn_if(goes_ahead(cx) || rule_that_keeps_duplicates(cx.obs).is_some())]
+    vec![problem.warn_if(cx.takes_over())]
 }
 
 /// Reports the ranges that must be compared, and whose count fails.
@@ -139,8 +144,8 @@ pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
     crashes.map(|crash| Problem::new(crash.describe()).cure(crash.cure())).collect()
 }
 
-/// Warns while the setting of a rewrite is left on.
-pub(super) fn warn_of_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
+/// Finds the setting of a rewrite left on. That refuses only a change that makes new replicas.
+pub(super) fn find_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(Some(threshold)) = cx.obs.setting(FOLLOWER_READS) else { return Vec::new() };
     if is_default(FOLLOWER_READS, threshold, None) {
         return Vec::new();
@@ -151,13 +156,13 @@ pub(super) fn warn_of_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
         "{FOLLOWER_READS} is {threshold}, so time-series queries may read any replica, and miss its newest rows; \
          with {RANGE_CACHE}, a query {crash} its node"
     );
-    vec![Problem::new(message).cure(format!("once no rewrite runs: RESET CLUSTER SETTING {FOLLOWER_READS};"))]
+    let cure = format!("once no rewrite runs, run `RESET CLUSTER SETTING {FOLLOWER_READS}`");
+    vec![Problem::new(message).cure(cure).warn_if(!causes_copies(cx))]
 }
 
-/// Returns `true` if the change is not refused for short replicas, even if it cures none. In a take-over the
-/// replicas move anyway, and a refusal would only leave them without the guard.
-fn goes_ahead(cx: &Context<'_>) -> bool {
-    cx.request.operation.takes_over()
+/// Returns `true` if the change makes KWDB copy a time-series range that it would not copy anyway.
+pub(super) fn causes_copies(cx: &Context<'_>) -> bool {
+    copies_series(cx.obs, cx.change) && !cx.takes_over()
 }
 
 /// Returns the advice to write the rows again, unless that would do harm or nothing.

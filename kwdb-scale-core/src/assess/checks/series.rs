@@ -1,5 +1,6 @@
-//! Warnings about what can go wrong while time-series ranges move.
+//! Checks on what can go wrong while time-series ranges move.
 
+use super::replica_rows::causes_copies;
 use super::{Problem, balances_series};
 use crate::assess::Context;
 use crate::comparison::rule_that_keeps_duplicates;
@@ -10,9 +11,9 @@ use crate::rows::StoreRow;
 use crate::version::Capabilities;
 use crate::words::SERIES_SPACE_RETURNS;
 
-/// Warns if the cluster is set to keep duplicate time-series rows. A row that is written while its range is
+/// Finds a cluster that is set to keep duplicate time-series rows. A row that is written while its range is
 /// copied reaches the new replica twice: with the copy, and from the Raft log (replica_raftstorage.go).
-pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn check_moves_double_no_rows(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rule) = rule_that_keeps_duplicates(cx.obs) else { return Vec::new() };
     if !cx.moves_series() {
         return Vec::new();
@@ -22,7 +23,9 @@ pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
         "{DEDUP_RULE} is {rule}, so time-series rows that are written while their range moves can be \
          doubled"
     );
-    vec![Problem::new(message).cure("stop the writers of time-series tables until no range moves any more")]
+    let cure = "stop the writers of time-series tables until no range moves any more, and accept this check to \
+                confirm that";
+    vec![Problem::new(message).cure(cure).warn_if(!causes_copies(cx))]
 }
 
 pub(super) fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {

@@ -559,11 +559,14 @@ pub(super) fn report_foreign_logs(cx: &Context<'_>) -> Vec<Problem> {
         .into_iter()
         .filter(|(host, _)| OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some());
     let messages = cleared.filter_map(|(_, facts)| cx.obs.describe_foreign_log(facts));
-    messages
-        .map(|message| {
-            Problem::new(message).cure("give your consent only if that cluster no longer needs it")
-        })
-        .collect()
+
+    let is_deleted = cx.request.options.old_data == OldData::Delete;
+    let cure = if is_deleted {
+        "check that the host is the machine that you mean, or move the data aside with --wipe-old-data"
+    } else {
+        "give your consent only if that cluster no longer needs it"
+    };
+    messages.map(|message| Problem::new(message).cure(cure).warn_if(!is_deleted)).collect()
 }
 
 pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {

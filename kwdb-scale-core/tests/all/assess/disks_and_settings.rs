@@ -1,5 +1,6 @@
 //! Tests the checks on disks, on cluster settings, and on nodes that share a machine.
 
+use kwdb_scale_core::assess::Severity;
 use kwdb_scale_core::topology::Address;
 
 use super::{assert_findings, case};
@@ -102,6 +103,21 @@ fn warns_of_two_nodes_at(ip: &str, locality: Option<&str>) -> bool {
         }
     }
     cluster.assess(scale_in(&[5])).findings.iter().any(|finding| finding.check == "locality-machine")
+}
+
+#[test]
+fn first_node_that_shares_a_machine_is_refused_unless_that_is_accepted() {
+    let mut cluster = Cluster::new(5);
+    let severity = |cluster: &Cluster, goal| cluster.assess(goal).verdicts().get("locality-machine").copied();
+    let beside_host_6 = |port| Some(Address::new(format!("{}:{port}", address(6).host())));
+
+    cluster.node_row(2).address = beside_host_6(26252);
+    assert_eq!(severity(&cluster, scale_out(&[6])), Some(Severity::Refuse));
+    assert_eq!(severity(&cluster, scale_out(&[6]).accepting(["locality-machine"])), Some(Severity::Warn));
+
+    // The cluster has that risk already, as KWDB's installer can leave it.
+    cluster.node_row(3).address = beside_host_6(26253);
+    assert_eq!(severity(&cluster, scale_out(&[6])), Some(Severity::Warn));
 }
 
 /// Two nodes on one machine fail together. KWDB can know that only from a shared locality, such as

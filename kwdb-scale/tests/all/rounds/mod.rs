@@ -65,7 +65,8 @@ async fn all_zones_keep_a_node_in_every_round_whatever_is_typed() {
 #[tokio::test]
 async fn plan_keeps_its_order_even_if_another_would_be_chosen_now() {
     let site = Site::new(&in_zones("abc"), &in_zones("abc"), None);
-    let plan = site.cluster.plan_within(one_by_one(&[1, 2, 3], &[4, 5, 6], 1), PATIENCE).await.unwrap();
+    let change = one_by_one(&[1, 2, 3], &[4, 5, 6], 1).accept("locality-majority");
+    let plan = site.cluster.plan_within(change, PATIENCE).await.unwrap();
     for (number, zone) in [(4, "zone=b"), (5, "zone=a")] {
         site.world.add_host(SimHost { locality: Some(zone.to_owned().into()), ..SimHost::numbered(number) });
     }
@@ -81,7 +82,13 @@ async fn finding_of_a_round_has_its_usual_name_and_severity_and_names_the_round(
     let change = one_by_one(&[1, 3], &[4, 5, 6], 1);
     let found = findings(&site, &change, "locality-majority").await;
     assert!(found.iter().any(|finding| finding.message.starts_with("in round 2 of 3: ")), "{found:#?}");
-    assert!(found.iter().all(|finding| finding.severity == Severity::Warn));
+    assert!(found.iter().all(|finding| finding.severity == Severity::Refuse));
+
+    let accepted = findings(&site, &change.accept("locality-majority"), "locality-majority").await;
+    assert_eq!(
+        Vec::from_iter(accepted.iter().map(|finding| finding.severity)),
+        vec![Severity::Warn; found.len()]
+    );
 
     let site = Site::new(&in_zones("abc"), &in_zones("ad"), ONE_IN_EACH_ZONE);
     let found = findings(&site, &one_by_one(&[1, 2], &[4, 5], 1), "constraints-block").await;
@@ -105,7 +112,7 @@ async fn disk_that_suffices_only_at_the_end_is_refused() {
 }
 
 #[tokio::test]
-async fn constraint_that_leaves_a_table_two_zones_is_warned_of() {
+async fn constraint_that_leaves_a_table_two_zones_is_found() {
     let site = Site::new(&in_zones("aabc"), &in_zones("e"), Some("[-zone=e]"));
 
     let found = findings(&site, &Change::replace(["n4"], ["n5"]), "locality-majority").await;

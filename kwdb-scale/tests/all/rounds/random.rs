@@ -93,7 +93,7 @@ async fn check(case: Case) {
     let site = Site::new(&case.members, &case.spares, case.constraint);
     let first_spare = case.members.len() as u16 + 1;
     let hosts = Vec::from_iter((first_spare..).take(case.spares.len()));
-    let change = one_by_one(&case.leaving, &hosts, case.batch);
+    let change = one_by_one(&case.leaving, &hosts, case.batch).accept("locality-majority");
 
     let whole = site.assess(&change).await;
     let is_refused = |assessment: &Assessment| {
@@ -121,6 +121,7 @@ async fn check(case: Case) {
             (hosts, nodes) if hosts.is_empty() => Change::remove(nodes),
             (hosts, nodes) => Change::replace(nodes, hosts),
         };
+        let round = round.accept("locality-majority");
         let alone = site.assess(&round).await;
         assert_whole_plan_has_said_it(&whole, &alone);
         if is_refused(&alone) {

@@ -181,13 +181,18 @@ fn ignoring_short_replicas_does_not_change_a_repair() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unequal_row_counts_only_cause_a_warning_if_duplicates_are_kept() {
+async fn unequal_row_counts_refuse_all_but_the_cure_even_if_duplicates_are_kept() {
     let plant = Plant::with_members(4).await;
     plant.lose_rows(NodeId(3));
 
-    // If duplicates are kept, unequal counts need not mean a loss.
+    // If duplicates are kept, unequal counts need not mean a loss, but they may.
     plant.world.cluster().set_setting("ts.dedup.rule", "keep.experimental").unwrap();
-    assert_eq!(plant.severity_of_row_check(Change::add(["n9"])).await, Severity::Warn);
+    let severity_for =
+        async |change: Change| plant.severity_of_row_check(change.accept("ts-duplicates")).await;
+
+    assert_eq!(severity_for(Change::add(["n9"])).await, Severity::Refuse);
+    assert_eq!(severity_for(Change::add(["n9"]).accept("replica-rows")).await, Severity::Warn);
+    assert_eq!(severity_for(Change::remove(["n3"])).await, Severity::Warn);
 }
 
 #[tokio::test(start_paused = true)]

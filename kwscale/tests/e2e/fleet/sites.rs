@@ -219,6 +219,9 @@ impl<'a> Sites<'a> {
             "watchdog",
         ]);
         self.run(Astray::Nothing, &format!("plan {change}"))
+            .exit(REFUSED)
+            .says(&["--accept old-data-cluster"]);
+        self.run(Astray::Nothing, &format!("plan {change} --accept old-data-cluster"))
             .exit(0)
             .says(&[SOUTH, "whose log names another cluster"]);
     }
