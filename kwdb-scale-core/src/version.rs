@@ -93,6 +93,8 @@ pub struct Capabilities {
     /// Time-series ranges move reliably (from V3.2.0). Earlier targets may keep the rows of an interrupted
     /// copy, and the ranges of a dropped database may get no new replica.
     pub(crate) reliable_series_moves: bool,
+    /// The rows of a single time-series replica can be counted (from V3.0.1).
+    pub(crate) counts_rows: bool,
     /// `deploy.sh join` accepts `--tls` (from V2.1.0). `join` and `decommission` themselves exist in every
     /// tag from V2.0.4.
     pub deploy_join_tls: bool,
@@ -118,6 +120,7 @@ impl Capabilities {
             sync_period_secs: if v >= Version::new(3, 2, 0) { 0 } else { 10 },
             async_consensus: v >= Version::new(3, 2, 0),
             reliable_series_moves: v >= Version::new(3, 2, 0),
+            counts_rows: v >= Version::new(3, 0, 1),
             deploy_join_tls: v >= Version::new(2, 1, 0),
             deploy_join_waits: v >= Version::new(3, 1, 0),
             kw_status: v >= Version::new(3, 1, 0),

@@ -108,12 +108,7 @@ impl Change {
     /// # let _ = renew;
     /// ```
     pub fn one_by_one(mut self) -> Self {
-        let goal = match self.goal.base().clone() {
-            Goal::Replace { nodes, hosts } => Goal::ReplaceOneByOne { nodes, hosts },
-            Goal::Reach { members } => Goal::ReachOneByOne { members },
-            other => other,
-        };
-        self.goal = goal.with(self.goal.extra_options());
+        self.goal = self.goal.one_by_one();
         self
     }
 
@@ -206,7 +201,8 @@ impl Change {
         self
     }
 
-    /// Removes at most this many nodes at a time. By default all leave together, which takes fewer moves.
+    /// Removes at most this many nodes at a time. By default all leave together, which takes fewer moves. But fewer
+    /// nodes leave together than a time-series range has replicas, unless you [accept](Self::accept) `nodes-at-once`.
     ///
     /// Applies to changes that remove live nodes, except with [`take_over`](Self::take_over).
     pub fn batch(mut self, batch: NonZeroU32) -> Self {
@@ -222,7 +218,8 @@ impl Change {
         self
     }
 
-    /// Sets whether the operation waits at its end until ranges and leases are balanced. By default it does.
+    /// Sets whether the operation waits at its end until ranges and leases are balanced. By default it does. It always
+    /// waits between [batches](Self::batch) of new nodes.
     ///
     /// Applies to changes that add nodes.
     pub fn await_balance(mut self, await_balance: bool) -> Self {

@@ -44,7 +44,7 @@ pub use remedy::Remedy;
 pub use resolve::{for_observation, resolve};
 pub use risk::{NotAcceptable, Risk};
 use rounds::RoundFindings;
-pub(crate) use rounds::{Round, leaving_first, rounds};
+pub(crate) use rounds::{AT_ONCE_CHECK, Round, leaving_first, most_at_once, rounds};
 pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_node};
 
 use crate::comparison::Comparison;
@@ -196,7 +196,12 @@ pub(crate) fn run_checks(
     request: &Request,
     policy: &Policy,
 ) -> Assessment {
-    let request = &*for_observation(request, obs);
+    // A plan keeps its batches, even if an earlier release has made them too large.
+    let request = match when {
+        When::Plan => for_observation(request, obs),
+        _ => resolve::as_repair_if_needed(request, obs),
+    };
+    let request = &*request;
     let mismatches = Mismatch::find_all(obs, &request.inventory);
     let obs = &*obs.without_other_machines(&mismatches);
 

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::remedy::{AWAIT_REPAIR, cure_for_empty};
+use super::rounds::in_batches;
 use super::{Change, Choice, Finding, Remedy, Retry, Severity};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -24,17 +25,27 @@ pub(super) const ALREADY: &str = "already-so";
 /// The findings belong to the checks `targets-known` and `hosts-known` (refusals) and `already-so`
 /// (information). If there is a refusal, the change must not be carried out.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
-    let (change, findings) = resolve_with_remedies(obs, &Details::default(), &for_observation(request, obs));
+    let (change, findings) =
+        resolve_with_remedies(obs, &Details::default(), &as_repair_if_needed(request, obs));
     (change, findings.into_iter().map(|(finding, _)| finding).collect())
 }
 
 /// Returns the request that is planned for an observation.
 ///
-/// That is the request itself, unless it has
-/// [`unlisted_gone`](crate::request::ExtraOptions#structfield.unlisted_gone) and an unlisted node is dead. It
-/// then becomes a repair, which adds the missing hosts and removes the dead nodes. Unlisted live nodes are
-/// left for the next plan.
+/// That is the request itself, with two exceptions:
+///
+/// * If it has [`unlisted_gone`](crate::request::ExtraOptions#structfield.unlisted_gone) and an unlisted node is
+///   dead, it becomes a repair, which adds the missing hosts and removes the dead nodes. Unlisted live nodes are
+///   left for the next plan.
+/// * If as many nodes would leave together as a time-series range has replicas, it gets a smaller
+///   [batch](crate::request::Options::batch). If as many hosts join too, it goes [one by one](Goal::one_by_one).
 pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, Request> {
+    let request = as_repair_if_needed(request, obs);
+    let (change, _) = resolve_with_remedies(obs, &Details::default(), &request);
+    in_batches(obs, &request, &change).map_or(request, Cow::Owned)
+}
+
+pub(super) fn as_repair_if_needed<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, Request> {
     let options = request.operation.extra_options();
     let Some(members) = request.operation.members() else { return Cow::Borrowed(request) };
     if !options.unlisted_gone {

@@ -34,8 +34,12 @@ pub(super) struct Moves {
     /// For each new node, the copies that must finish before it counts as joined, because ranges need more
     /// replicas in the larger cluster.
     pub grown: Vec<Move>,
-    /// The moves that balance ranges onto the new nodes.
+    /// The moves of each wait for balance between two batches of new nodes.
+    pub spread_between: Vec<Move>,
+    /// The moves that balance ranges onto the new nodes at the end.
     pub spread: Move,
+    /// Number of replicas that reach a new node only until a later batch joins.
+    pub passed_on: f64,
     /// Fraction of the scanners' time for `spread` that is still needed after the relational ranges were
     /// requested.
     pub unrequested: f64,
@@ -206,6 +210,7 @@ impl Moves {
         moves.times = ratio(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
         moves.added = ratio(data.added, data.before);
         moves.evened = ratio(moves.replicas_from_balancing(plan, &data), data.before);
+        moves.evened += ratio(moves.passed_on, ranges.iter().map(|range| range.replicas.len() as f64).sum());
         Fact::Known(moves)
     }
 
@@ -247,8 +252,10 @@ impl Moves {
 
         let mut gained_by_join = gained_by_join.iter();
         let mut new_receivers = 0.0;
-        for step in &plan.steps {
+        let last_join = plan.steps.iter().rposition(|step| matches!(step, Step::Join { .. }));
+        for (index, step) in plan.steps.iter().enumerate() {
             match step {
+                Step::AwaitBalance if Some(index) < last_join => self.balance_between_batches(&mut nodes),
                 Step::Join { host, .. } => {
                     let member = Member::Host(host.clone());
                     // A new node counts as one receiver if it gets any data of the leaving nodes.
@@ -277,7 +284,7 @@ impl Moves {
             }
         }
 
-        self.spread = self.balancing_move(&nodes);
+        self.spread = self.balancing_move(&nodes, nodes.iter().map(|(_, count)| count).sum());
     }
 
     /// Returns how many stores in effect receive the leaving nodes' data in parallel ([`Move::receivers`]).
@@ -299,9 +306,31 @@ impl Moves {
         }
     }
 
-    /// Returns the replicas that balancing moves to the new nodes. `nodes` has each node's count before that.
-    fn balancing_move(&self, nodes: &[(Member, f64)]) -> Move {
+    /// Balances `nodes` before further ones join. The new ones get more than their final share, and pass that on
+    /// later.
+    fn balance_between_batches(&mut self, nodes: &mut [(Member, f64)]) {
         let all: f64 = nodes.iter().map(|(_, count)| count).sum();
+        let even_share = ratio(1.0, self.shares.len() as f64);
+        // A node that leaves later has no final share.
+        let share_of =
+            |member: &Member| self.shares.get(member).map_or(even_share, |shares| shares.of_replicas);
+        let per_share = ratio(all, nodes.iter().map(|(member, _)| share_of(member)).sum());
+
+        let moved = self.balancing_move(nodes, per_share);
+        let mut passed_on = 0.0;
+        for (member, count) in nodes {
+            *count = per_share * share_of(member);
+            if matches!(member, Member::Host(_)) {
+                passed_on += (*count - all * share_of(member)).max(0.0);
+            }
+        }
+        self.spread_between.push(moved);
+        self.passed_on = self.passed_on.max(passed_on);
+    }
+
+    /// Returns the replicas that balancing moves to the new nodes. `nodes` has each node's count before that, and
+    /// their shares are fractions of `all`.
+    fn balancing_move(&self, nodes: &[(Member, f64)], all: f64) -> Move {
         // A new node has no id yet, so it is a `Member::Host`.
         let lacking = nodes
             .iter()
@@ -315,7 +344,7 @@ impl Moves {
     }
 
     pub(super) fn replicas(&self) -> f64 {
-        let steps = self.emptied.iter().chain(&self.grown);
+        let steps = self.emptied.iter().chain(&self.grown).chain(&self.spread_between);
         self.spread.replicas + steps.map(|step| step.replicas).sum::<f64>()
     }
 }

@@ -216,6 +216,7 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
     let mut caller_seconds = COMMAND_SECONDS;
     let mut emptied = moves.emptied.iter();
     let mut grown = moves.grown.iter();
+    let mut spread_between = moves.spread_between.iter();
     let mut follows_stop = false;
     for step in &plan.steps {
         match step {
@@ -229,7 +230,9 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
                 server_seconds += sampling + copying.max(*until_repair);
             }
             Step::AwaitBalance => {
-                let copying = seconds_to_balance(balance_speed, moves, balances_series(obs, &plan.request));
+                let spread = spread_between.next().unwrap_or(&moves.spread);
+                let copying =
+                    seconds_to_balance(balance_speed, spread, moves, balances_series(obs, &plan.request));
                 let reporting = STATUS_INTERVAL * f64::from(policy.samples.saturating_sub(1));
                 server_seconds += copying + sampling.max(reporting);
             }
@@ -255,13 +258,13 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
 
 /// Estimates the seconds until the new nodes have their share of the ranges. Nudges shorten that, but part of
 /// the work may stay with KWDB's slow scanners.
-fn seconds_to_balance(speed: &Speed, moves: &Moves, balances_series: bool) -> f64 {
-    let by_scanners_alone = Speed { pace: Pace::Server, ..*speed }.seconds(&moves.spread);
+fn seconds_to_balance(speed: &Speed, spread: &Move, moves: &Moves, balances_series: bool) -> f64 {
+    let by_scanners_alone = Speed { pace: Pace::Server, ..*speed }.seconds(spread);
     match speed.pace {
         // Time-series ranges cannot be nudged, and this pace nudges no others until they have moved.
         Pace::Tail if balances_series && moves.unrequested > 0.0 => by_scanners_alone,
-        Pace::Tail => speed.seconds(&moves.spread).max(by_scanners_alone * TAIL_FILL_FRACTION),
-        _ => speed.seconds(&moves.spread).max(by_scanners_alone * moves.unrequested),
+        Pace::Tail => speed.seconds(spread).max(by_scanners_alone * TAIL_FILL_FRACTION),
+        _ => speed.seconds(spread).max(by_scanners_alone * moves.unrequested),
     }
 }
 

@@ -67,6 +67,10 @@ pub struct Plan {
     pub members_before: usize,
     /// Number of members afterwards: those that remain, and those that join.
     pub members_after: usize,
+    /// If set, the change is split so that at most this many nodes join or leave together, which is fewer than a
+    /// time-series range has replicas. Releases before 0.2.0 never set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub most_at_once: Option<usize>,
     /// The remaining members, in order of preference. All queries, actions and verification go through them.
     /// In a one-by-one replacement, [`gateways_at`](Self::gateways_at) returns those that a step can use.
     pub gateways: Vec<Gateway>,

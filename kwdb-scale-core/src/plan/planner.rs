@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::assess::{
     Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess_with, enables_unit,
-    for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time, rounds,
+    for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time, most_at_once, rounds,
     switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
@@ -168,6 +168,7 @@ fn build_plan(
         request: request.clone(),
         fingerprint: Fingerprint::of(observation, findings),
         known_ids: observation.nodes.keys().copied().collect(),
+        most_at_once: most_at_once(observation, request, &change),
         change,
         policy: policy.clone(),
         findings: Vec::new(),
@@ -459,12 +460,22 @@ fn membership_steps(
     let hosts = HostMap::new(observation, &request.inventory);
     let mut candidates = JoinCandidates::new(gateways, change);
 
+    let most_at_once = most_at_once(observation, request, change);
+    let mut joined_together = 0;
+
     let mut steps = Vec::new();
     for Round { join, leave } in rounds(request, change) {
         candidates.exclude_leaving(&leave);
 
         let mut hosts_at_reused_addresses = Vec::new();
         for host in join {
+            // The copies to one batch of new nodes end, and are counted, before the next batch joins.
+            if most_at_once == Some(joined_together) {
+                steps.push(Step::AwaitBalance);
+                joined_together = 0;
+            }
+            joined_together += 1;
+
             let entry = request.inventory.hosts.get(&host).ok_or_else(|| format!("host {host}"))?;
             steps.extend(preparation_steps(observation, request, &host, authority.as_deref())?);
             steps.push(Step::Join {
@@ -494,6 +505,7 @@ fn membership_steps(
         if leave.is_empty() {
             continue;
         }
+        joined_together = 0;
         if marks_dead_nodes {
             steps.extend(repair_steps(&leave, request, lowers_dead_time(observation, change)));
             steps.extend(hook_steps(request, Hook::Joined, &hosts_at_reused_addresses));

@@ -208,6 +208,18 @@ impl Goal {
         matches!(self.base(), Self::ReplaceOneByOne { .. } | Self::ReachOneByOne { .. })
     }
 
+    /// Returns this goal with joins and removals alternating. Any goal but a replacement of live nodes or a list of
+    /// members stays as it is.
+    #[must_use]
+    pub fn one_by_one(&self) -> Self {
+        let goal = match self.base().clone() {
+            Self::Replace { nodes, hosts } => Self::ReplaceOneByOne { nodes, hosts },
+            Self::Reach { members } => Self::ReachOneByOne { members },
+            other => other,
+        };
+        goal.with(self.extra_options())
+    }
+
     /// Returns the nodes that are named as leaving. Empty for [`Reach`](Self::Reach), which names none.
     pub fn leaving(&self) -> &[NodeRef] {
         match self {
@@ -584,7 +596,8 @@ pub struct Options {
     /// Pace at which servers move ranges.
     #[serde(skip_serializing_if = "is_default")]
     pub pace: Pace,
-    /// Maximum number of nodes to decommission and stop at a time. `None` handles all of them together.
+    /// Maximum number of nodes to decommission and stop at a time. `None` handles all of them together. The
+    /// planner [lowers it](crate::assess::for_observation) to fewer nodes than a time-series range has replicas.
     ///
     /// Decommissioning nodes together takes fewer moves and less time, because no replica moves to a node
     /// that leaves later. Smaller batches spread the load over time, and are the only way to throttle the

@@ -264,6 +264,7 @@ const NOT_COVERED: &[&str] = &[
     "replica-rows-unsettled",
     "count-crashed",
     "count-failed",
+    "nodes-at-once",
     "random-replicas",
     "ts-duplicates",
     "locality-majority",

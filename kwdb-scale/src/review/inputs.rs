@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use kwdb_scale_core::assess::resolve;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
+use kwdb_scale_core::assess::{for_observation, resolve};
 use kwdb_scale_core::comparison::{Comparison, Effort};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
@@ -89,6 +89,7 @@ impl Cluster {
         awaited: Awaited,
         rows: &SharedRows,
     ) -> Assessment {
+        let request = &*for_observation(request, observation);
         let (change, _) = resolve(observation, request);
         let leaving = change.remove.into_iter().collect();
         let gateways = gateways(observation, request, &leaving);

@@ -192,15 +192,20 @@ impl Cluster {
         request: &Request,
         awaited: &Awaited,
     ) -> Result<Observation, Error> {
-        if !request.operation.extra_options().unlisted_gone {
-            return self.observe_with(Some(request), awaited).await;
-        }
-
         // With `Change::members(…).gone()`, dead nodes that are not in the list turn the request into a
         // repair, which needs other facts. A first observation shows whether there are any.
-        let observation = self.observe().await?;
-        let request = for_observation(request, &observation);
-        self.observe_with(Some(&request), awaited).await
+        if request.operation.extra_options().unlisted_gone {
+            let planned = for_observation(request, &self.observe().await?);
+            return self.observe_with(Some(&planned), awaited).await;
+        }
+
+        // A large replacement goes one by one, and then uses the leaving nodes as gateways too.
+        let observation = self.observe_with(Some(request), awaited).await?;
+        let planned = for_observation(request, &observation);
+        if planned.operation.is_one_by_one() == request.operation.is_one_by_one() {
+            return Ok(observation);
+        }
+        self.observe_with(Some(&planned), awaited).await
     }
 
     /// Observes, checks and plans, without waiting for a refusal to pass. Leaves `first`, `gives_way` and

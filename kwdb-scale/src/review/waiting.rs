@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::assess::{Finding, Retry, Severity, assess_with};
+use kwdb_scale_core::assess::{Finding, Retry, Severity, assess_with, for_observation};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{ObserveOptions, observe};
 use kwdb_scale_core::ports::{Clock, PortError};
@@ -46,11 +46,13 @@ impl Cluster {
                 return Ok(review);
             }
 
+            let planned = for_observation(request, &review.observation);
+
             // A full review runs commands on hosts, so poll with SQL alone until these refusals clear.
             while !refusals.is_empty() && clock.now() < until {
                 waiting(&refusals);
                 self.pause_between_polls(&*clock, until).await;
-                refusals = self.recheck_by_sql(&refusals, request).await;
+                refusals = self.recheck_by_sql(&refusals, &planned).await;
             }
             // Only another count settles a suspicion, and a node may have lost rows meanwhile.
             rows.expire();

@@ -194,6 +194,8 @@ pub(crate) enum Command {
     Resume,
     /// Resumes, and states that the machines which the operation waits for are gone.
     ResumeGone,
+    /// Resumes, and accepts the risk with this name.
+    ResumeAccepting(&'static str),
     Undo,
     Pause,
 }
@@ -302,6 +304,8 @@ pub(crate) enum Flag {
     BatchOfOne,
     IgnoreStreams,
     IgnoreShort,
+    /// Accepts the risk with this name.
+    Accept(&'static str),
     /// A repair is planned and started without a count of rows.
     Uncounted,
     RateMiB(u64),
@@ -325,6 +329,7 @@ impl Flag {
             Self::BatchOfOne => change.batch(NonZeroU32::MIN),
             Self::IgnoreStreams => change.streams(Streams::Ignore),
             Self::IgnoreShort => change.short_replicas(ShortReplicas::Ignore),
+            Self::Accept(risk) => change.accept(risk),
             Self::Uncounted => change,
             Self::RateMiB(rate) => change.rate(Rate::new(rate << 20).unwrap()),
         }

@@ -27,6 +27,8 @@ pub(crate) struct Generator {
     calls: Random,
     /// Likewise chooses what happens while rows are compared.
     comparison: Random,
+    /// Likewise chooses the risks that are accepted.
+    risks: Random,
     turns_left: usize,
 }
 
@@ -42,6 +44,7 @@ impl Generator {
             lost_rows: Random::new(seed.rotate_left(16) ^ 2),
             calls: Random::new(seed.rotate_left(48) ^ 3),
             comparison: Random::new(seed.rotate_left(40) ^ 6),
+            risks: Random::new(seed.rotate_left(24) ^ 7),
             turns_left,
         }
     }
@@ -143,12 +146,22 @@ impl Generator {
             }
         }
 
-        let command = self.random.pick(&commands).unwrap();
+        let mut command = self.random.pick(&commands).unwrap();
+        if command == Command::Resume && self.risks.one_in(4) {
+            command = Command::ResumeAccepting(self.choose_risk());
+        }
         Action::Tell(index, command, self.choose_course(scene, &operation.past().ledger().plan))
+    }
+
+    fn choose_risk(&mut self) -> &'static str {
+        self.risks.pick(kwdb_scale::risks()).unwrap().name
     }
 
     fn choose_plan(&mut self, scene: &Scene) -> Vec<Action> {
         let mut flags = self.choose_flags();
+        while self.risks.one_in(2) {
+            flags.push(Flag::Accept(self.choose_risk()));
+        }
         if self.lost_rows.one_in(3) {
             flags.push(Flag::IgnoreShort);
         } else if self.lost_rows.one_in(4) {

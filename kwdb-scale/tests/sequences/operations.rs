@@ -97,7 +97,9 @@ impl Scene {
         self.probe.note(format_args!("{operator:?}: {command:?} of the {} ({why:?})", past.goal()));
 
         // A service resumes an interrupted operation by itself. Only a person's resume ends a pause.
-        if matches!(command, Command::Resume | Command::ResumeGone) && why != Why::Interrupted {
+        if matches!(command, Command::Resume | Command::ResumeGone | Command::ResumeAccepting(_))
+            && why != Why::Interrupted
+        {
             self.holds.retain(|id, hold| id != past.id() || hold.is_undo);
         }
 
@@ -108,6 +110,9 @@ impl Scene {
                 Command::ResumeGone => {
                     let options = ResumeOptions::default().gone(awaited_machines(operation));
                     cluster.resume_with(past, options).await
+                }
+                Command::ResumeAccepting(risk) => {
+                    cluster.resume_with(past, ResumeOptions::default().accept(risk)).await
                 }
                 Command::Undo => cluster.undo(past).await,
                 Command::Pause => cluster.suspend(past).await,

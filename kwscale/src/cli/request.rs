@@ -93,7 +93,7 @@ pub(crate) struct RequestOptions {
     )]
     pub(crate) rate: Option<Rate>,
     /// The number of nodes that leave at a time. The default is all of them, unless they are replaced one by
-    /// one.
+    /// one. It is lowered to fewer nodes than a time-series range has replicas.
     #[arg(long, global = true, value_name = "NODES", value_parser = parse_batch, help_heading = "Leaving nodes")]
     pub(crate) batch: Option<NonZeroU32>,
     /// Go ahead despite the risk that this check refuses. The refusal says whether it can be accepted.

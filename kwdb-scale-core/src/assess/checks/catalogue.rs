@@ -11,7 +11,7 @@ use super::{
     script, series, series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::resolve::{ALREADY, HOSTS, TARGETS};
-use crate::assess::{Context, Risk, Severity};
+use crate::assess::{AT_ONCE_CHECK, Context, Risk, Severity};
 use crate::comparison;
 use crate::observation::Mismatch;
 use crate::request::{SHORT_REPLICAS_RISK, STREAMS_RISK};
@@ -48,6 +48,11 @@ static RISKS: &[Risk] = &[
         lowers: &[],
     },
     Risk { name: STREAMS_RISK, harm: "the targets of streams miss rows", lowers: &[STREAMS_RISK] },
+    Risk {
+        name: AT_ONCE_CHECK,
+        harm: "a time-series range can lose all replicas that have been counted",
+        lowers: &[AT_ONCE_CHECK],
+    },
     Risk { name: "random-replicas", harm: "queries may read empty replicas", lowers: &["random-replicas"] },
     Risk {
         name: "ts-duplicates",
@@ -512,7 +517,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: "rounds",
-        what: "with `--one-by-one`: the hosts and the nodes of each round",
+        what: "in a replacement that goes one by one: the hosts and the nodes of each round",
         source: "a round can last for days",
         severities: Severities { scale_out: NO, scale_in: NO, replace: INFO, nothing: NO },
         repair: Same,
@@ -769,6 +774,18 @@ static CATALOGUE: &[Check] = &[
         when: &[Plan, Start, Mark, Copy, Status],
         subject: None,
         run: replica_rows::find_failed_counts,
+    },
+    Check {
+        name: AT_ONCE_CHECK,
+        what: "fewer nodes join or leave together than a time-series range has replicas. A new plan makes \
+               [batches](placement.md#batches) for that; only a warning in a take-over",
+        source: "a copy can arrive short, and only an older replica shows that (observed on V3.2.1)",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: NO },
+        repair: Skipped,
+        inputs: &[Cluster],
+        when: &[Plan, Start],
+        subject: None,
+        run: rounds::check_nodes_at_once,
     },
     Check {
         name: "follower-reads",

@@ -1,11 +1,45 @@
-//! Reports on the rounds of a one-by-one replacement as a whole.
+//! Reports on the batches and rounds of a change as a whole.
 
 use super::Problem;
 use super::authority::creates_certificates;
 use super::holders::model_of;
-use crate::assess::{Context, Member, Round, rounds};
+use crate::assess::rounds::exceeded_limit;
+use crate::assess::{AT_ONCE_CHECK, Context, Member, Round, rounds};
 use crate::host_facts::HostFacts;
 use crate::topology::HostName;
+
+/// Finds a change that can replace every counted replica of a time-series range between two comparisons. If its batches
+/// prevent that, says why it has them.
+///
+/// Only marks count, unless the risk is accepted: the executor can compare between any two joins, but cannot split a
+/// mark.
+pub(super) fn check_nodes_at_once(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(limit) = exceeded_limit(cx.obs, cx.change) else { return Vec::new() };
+
+    let leaving = cx.request.at_a_time(cx.change.remove.len());
+    let joining = rounds(cx.request, cx.change).iter().map(|round| round.join.len()).max().unwrap_or(0);
+    let together = if leaving > limit {
+        format!("{leaving} nodes leave")
+    } else if joining > limit && cx.request.operation.accepts(AT_ONCE_CHECK) {
+        format!("{joining} nodes join")
+    } else {
+        let message = format!(
+            "the nodes join or leave in batches of at most {limit}, so that each time-series range keeps a replica \
+             that has been counted"
+        );
+        return vec![Problem::new(message).note_if(true)];
+    };
+
+    let message = format!(
+        "{together} together, but a time-series range has only {} replicas; if its new copies arrive short, it can \
+         lose rows",
+        limit + 1
+    );
+    if cx.takes_over() || cx.request.operation.accepts(AT_ONCE_CHECK) {
+        return vec![Problem::new(message).warn_if(cx.takes_over())];
+    }
+    vec![Problem::new(message).cure("make a new plan, which has smaller batches")]
+}
 
 pub(super) fn list_rounds(cx: &Context<'_>) -> Vec<Problem> {
     let rounds = rounds(cx.request, cx.change);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::assess::AT_ONCE_CHECK;
 use crate::fact::Fact;
 use crate::journal::Ledger;
 use crate::observation::{Node, Observation};
@@ -81,6 +82,8 @@ impl Ledger {
     pub(in crate::execute) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
         let Options { finish, drain, pace, batch, .. } = self.plan.request.options;
         let goal = Goal::ScaleIn { nodes: nodes.into_iter().map(NodeRef::Id).collect() };
+        // The size of the batches was judged at the start, and no resume can change it.
+        let goal = goal.accepting([AT_ONCE_CHECK]);
         Request {
             operation: goal.accepting(self.goal.extra_options().accepted),
             inventory: self.plan.request.inventory.clone(),

@@ -121,6 +121,12 @@ pub(super) const RULES: &[Rule] = &[
         check_observed_store_free,
         "the stores of a new node contain no files of another node",
     ),
+    rule(
+        "observed-batch-size",
+        super::batches::COUNTED,
+        check_observed_batch_size,
+        "if the plan limits its batches, every time-series range with several replicas has more than that",
+    ),
 ];
 
 fn is_live_member(node: &Node) -> bool {
@@ -500,6 +506,20 @@ fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report
                 ));
             }
         }
+    }
+}
+
+fn check_observed_batch_size(case: &Case<'_>, observation: &Observation, report: &mut Report) {
+    let Some(most) = case.plan.most_at_once else { return };
+
+    let ranges = observation.ranges.known().into_iter().flatten();
+    let mut series = ranges.filter(|range| range.kind == RangeKind::TimeSeries && !range.is_dropped_series());
+    if let Some(range) = series.find(|range| (2..=most).contains(&range.replicas.len())) {
+        let replicas = range.replicas.len();
+        report.in_plan(format!(
+            "{most} nodes may join or leave together, and {} has {replicas} replicas",
+            range.range_id
+        ));
     }
 }
 

@@ -5,6 +5,7 @@
 //! The few constants are deliberately duplicated, and each rule computes what it needs from the plan and the
 //! observation.
 
+mod batches;
 mod certify;
 mod document;
 mod facts;
@@ -112,6 +113,7 @@ pub fn rules() -> impl Iterator<Item = &'static Rule> {
         .chain(gone::RULES)
         .chain(hooks::RULES)
         .chain(one_by_one::RULES)
+        .chain(batches::RULES)
         .chain(facts::RULES)
 }
 

@@ -75,7 +75,7 @@ pub(super) const RULES: &[Rule] = &[
         "balance-placed",
         PAGE_OUT,
         check_balance_placed,
-        "the plan waits for balance once, after the last join, and not while a node is emptied",
+        "except between batches of joins, the plan waits for balance once, after the last join, and not while a node is emptied",
     ),
     rule(
         "balance-multi-replica",
@@ -387,8 +387,10 @@ fn check_join_list(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Returns the waits for balance, apart from those between two batches of new nodes.
 fn balance_steps<'a>(case: &'a Case<'a>) -> impl Iterator<Item = usize> + 'a {
-    case.steps().filter(|(_, s)| matches!(s, Step::AwaitBalance)).map(|(i, _)| i)
+    let waits = case.steps().filter(|(_, s)| matches!(s, Step::AwaitBalance)).map(|(i, _)| i);
+    waits.filter(|index| !case.separates_batches(*index))
 }
 
 /// Checks that the plan waits for balance at most once, after the last join, and not while nodes are emptied.

@@ -347,6 +347,7 @@ fn world(
         known_ids: (1..=members).chain([REMOVED_NODE]).map(NodeId).collect(),
         members_before: members as usize,
         members_after: members as usize + add.len() - remove.len(),
+        most_at_once: None,
         gateways: vec![gateway(1), gateway(2), gateway(3)],
         leaving: remove
             .iter()

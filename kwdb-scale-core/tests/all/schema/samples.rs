@@ -68,6 +68,7 @@ pub(super) fn sample_plans() -> Vec<Plan> {
     odd.steps.push(Step::Hook { hook: Hook::Leaving, node: NodeId(4).into() });
     odd.steps.extend([Step::Enable { host: host(5) }, fixture::install(5)]);
 
+    odd.most_at_once = Some(2);
     odd.gateways[0].host = None;
     odd.leaving[0].host = None;
     odd.request.inventory.hosts.get_mut(&host(1)).unwrap().sql_address = Some(address(501));

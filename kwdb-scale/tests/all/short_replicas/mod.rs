@@ -1,5 +1,6 @@
 //! Time-series replicas that lack rows, which are called "short".
 
+mod batches;
 mod crashes;
 mod distance;
 mod grown;

@@ -1,8 +1,25 @@
 //! Mutations after which the plan and the observation disagree.
 
+use kwdb_scale_core::rows::{RangeKind, RangeRow};
+
 use super::*;
 
 pub(super) const FACTS: &[Mutation] = &[
+    Mutation {
+        name: "batches as large as a time-series range",
+        valid: scale_out,
+        mutate: |world| {
+            world.plan.most_at_once = Some(3);
+            let Fact::Known(ranges) = &mut world.observation.ranges else { panic!("no ranges") };
+            ranges.push(RangeRow {
+                kind: RangeKind::TimeSeries,
+                database: Some("plant".into()),
+                table: Some("meters".into()),
+                ..range_row(78, "/Table/78/0", &[1, 2, 3])
+            });
+        },
+        violates: &["observed-batch-size"],
+    },
     Mutation {
         name: "another authority",
         valid: certified,

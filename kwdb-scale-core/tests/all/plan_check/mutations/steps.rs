@@ -357,6 +357,27 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["balance-placed"],
     },
     Mutation {
+        name: "more joins in a row than the plan's limit",
+        valid: scale_out,
+        mutate: |world| world.plan.most_at_once = Some(1),
+        violates: &["batch-size"],
+    },
+    Mutation {
+        name: "a larger mark than the plan's limit",
+        valid: scale_in,
+        mutate: |world| world.plan.most_at_once = Some(1),
+        violates: &["batch-size"],
+    },
+    Mutation {
+        name: "balance within a batch",
+        valid: scale_out,
+        mutate: |world| {
+            world.plan.most_at_once = Some(2);
+            world.plan.steps.swap(scale_out::JOIN_6, scale_out::AWAIT_BALANCE);
+        },
+        violates: &["balance-placed"],
+    },
+    Mutation {
         name: "balance twice",
         valid: scale_out,
         mutate: |world| world.plan.steps.insert(scale_out::VERIFY, Step::AwaitBalance),

@@ -1,0 +1,67 @@
+//! Limits how many nodes join or leave together.
+//!
+//! A copy of a time-series range can arrive short. It does no lasting harm while the range keeps a replica that has
+//! been counted, and an operation counts between its batches. So a batch has fewer nodes than such a range has
+//! replicas.
+
+use std::num::NonZeroU32;
+
+use crate::assess::{Change, copies_series};
+use crate::comparison::series_ranges;
+use crate::observation::Observation;
+use crate::request::Request;
+use crate::version::Capabilities;
+
+/// The name of the check, and of the risk, that too many nodes join or leave together.
+pub(crate) const AT_ONCE_CHECK: &str = "nodes-at-once";
+
+/// The number of members that confirm that a leaving node is empty.
+const WITNESSES: usize = 2;
+
+/// Returns how many nodes may join or leave together, if `change` has more than that.
+pub(in crate::assess) fn exceeded_limit(obs: &Observation, change: &Change) -> Option<usize> {
+    if !Capabilities::of(obs.version().known().copied()).counts_rows || !copies_series(obs, change) {
+        return None;
+    }
+
+    // A single replica cannot be compared with anything.
+    let fewest_replicas = series_ranges(obs).map(|range| range.replicas.len()).filter(|n| *n > 1).min()?;
+    let limit = fewest_replicas - 1;
+    (change.add.len().max(change.remove.len()) > limit).then_some(limit)
+}
+
+/// Returns the size of the batches into which the planner splits `change`, if it does.
+pub(crate) fn most_at_once(obs: &Observation, request: &Request, change: &Change) -> Option<usize> {
+    // A repair must not wait, and the nodes of a take-over are marked already.
+    let goal = &request.operation;
+    if goal.is_repair() || goal.takes_over() || goal.accepts(AT_ONCE_CHECK) {
+        return None;
+    }
+    exceeded_limit(obs, change)
+}
+
+/// Returns a request for the same `change` whose nodes leave in batches that are small enough. Returns `None` if
+/// `request` needs no such change.
+pub(in crate::assess) fn in_batches(
+    obs: &Observation,
+    request: &Request,
+    change: &Change,
+) -> Option<Request> {
+    let limit = most_at_once(obs, request, change)?;
+    let asked = request.at_a_time(change.remove.len());
+    let needs_rounds =
+        change.add.len().min(change.remove.len()) > limit && !request.operation.is_one_by_one();
+    if asked <= limit && !needs_rounds {
+        return None;
+    }
+
+    let mut batched = request.clone();
+    let mut size = asked.min(limit);
+    if needs_rounds {
+        batched.operation = request.operation.one_by_one();
+        // The first round relies on the old members that it leaves.
+        size = size.min(obs.members().len().saturating_sub(WITNESSES)).max(1);
+    }
+    batched.options.batch = u32::try_from(size).ok().and_then(NonZeroU32::new);
+    Some(batched)
+}
