@@ -96,10 +96,14 @@ pub(crate) struct RequestOptions {
     /// one. It is lowered to fewer nodes than a time-series range has replicas.
     #[arg(long, global = true, value_name = "NODES", value_parser = parse_batch, help_heading = "Leaving nodes")]
     pub(crate) batch: Option<NonZeroU32>,
-    /// Go ahead despite the risk that this check refuses. The refusal says whether it can be accepted.
+    /// Accept the risk for which this check refuses the change.
+    ///
+    /// The refusal says whether its risk can be accepted.
     #[arg(long, global = true, value_name = "CHECK", value_delimiter = ',', value_parser = parse_risk)]
     pub(crate) accept: Vec<String>,
-    /// What to do while a stream is enabled. To ignore it is to accept streams.
+    /// What to do while a stream is enabled.
+    ///
+    /// To ignore it is the same as --accept streams.
     #[arg(
         long,
         global = true,
@@ -109,7 +113,9 @@ pub(crate) struct RequestOptions {
         help_heading = "Moving data"
     )]
     pub(crate) streams: StreamsArg,
-    /// What to do if a time-series replica lacks rows. To ignore it is to accept replica-rows.
+    /// What to do if a time-series replica lacks rows.
+    ///
+    /// To ignore it is the same as --accept replica-rows.
     #[arg(
         long,
         global = true,
