@@ -5,9 +5,9 @@
 //! produce them, and only this crate turns them into an [`Observation`](crate::observation::Observation). A
 //! column that is SQL NULL, or that a release does not have, is `None`, which means unknown and never zero.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
@@ -132,6 +132,12 @@ pub enum Query {
     /// **A source must count one replica after another, and stop at the first error.** Otherwise a second node
     /// with torn files would crash too.
     RowCountsOf(Vec<(RangeId, NodeId)>),
+    /// The ranges whose replicas or bounds have changed, from `system.rangelog`, and how far back that log
+    /// reaches. Unlike the descriptors, it shows a replica that has left a store and returned.
+    RangeLog {
+        /// The time of the earliest change to report, by the cluster's clocks.
+        since: Timestamp,
+    },
 }
 
 impl Query {
@@ -153,6 +159,7 @@ impl Query {
                 | Self::Retentions
                 | Self::Columns(_)
                 | Self::RowCountsOf(_)
+                | Self::RangeLog { .. }
         )
     }
 }
@@ -204,6 +211,8 @@ pub enum Rows {
     Retentions(Vec<u64>),
     /// Answer to [`Query::Columns`].
     Columns(Vec<ColumnRow>),
+    /// Answer to [`Query::RangeLog`].
+    RangeLog(RangeLog),
 }
 
 impl Rows {
@@ -534,6 +543,18 @@ pub struct AbandonedRow {
     pub range_id: RangeId,
     /// The time of the removal.
     pub at: Option<Timestamp>,
+}
+
+/// See [`Query::RangeLog`].
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RangeLog {
+    /// The time of the oldest row in the log. `None` if the log is empty.
+    pub oldest: Option<Timestamp>,
+    /// How long KWDB keeps a row (`server.rangelog.ttl`). Zero means for ever.
+    pub retention: Option<SignedDuration>,
+    /// When each range last gained or lost a replica or a learner, or took part in a split or a merge. A range
+    /// has no entry if that was before `since`.
+    pub changed: BTreeMap<RangeId, Timestamp>,
 }
 
 /// See [`Query::Jobs`].

@@ -12,7 +12,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::rows::{Answer, Query, Rows};
 use kwdb_scale_core::start_command::{self, StartCommand};
 use kwdb_scale_core::statement;
-use kwdb_scale_core::topology::{Address, ClusterId};
+use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -428,6 +428,37 @@ impl SettingsControl for SqlSource {
         self.query_text(gateway, "reset", &format!("RESET CLUSTER SETTING {}", setting_name(name)?))
             .await
             .map(drop)
+    }
+
+    /// Uses a connection of its own, so that queries to the gateway do not wait for the copy.
+    async fn relocate(
+        &self,
+        gateway: &Address,
+        range: RangeId,
+        from: NodeId,
+        to: NodeId,
+        deadline: Duration,
+    ) -> Result<(), PortError> {
+        let connector = &self.inner.connector;
+        let peer = connector.peer(gateway);
+        let connecting = async {
+            let mut connection = connector.connect(gateway).await?;
+            // KWDB takes a timeout of zero for none.
+            let limit = deadline.max(Duration::from_millis(1));
+            connection.set_statement_timeout(limit).await.map_err(|error| peer.statement_error(error))?;
+            Ok(connection)
+        };
+        let mut connection = self.within_deadline(gateway, "relocate", connecting).await?;
+
+        // The server's own error tells more than our timeout, so leave it time to arrive.
+        let patience = deadline.saturating_add(self.inner.deadline);
+        let sql = format!("SELECT relocate_range({}, {}, {})", range.0, from.0, to.0);
+        let Ok(answer) = timeout(patience, self.query_if_expected(gateway, &mut connection, &sql)).await
+        else {
+            let text = format!("no answer within {} s (relocate)", patience.as_secs_f32());
+            return Err(peer.error(PortErrorKind::Deadline, text));
+        };
+        answer.map_err(|error| peer.statement_error(error))?.map(drop)
     }
 }
 

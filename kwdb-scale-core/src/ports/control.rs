@@ -205,7 +205,7 @@ pub trait ReplicateQueue: Debug + Send + Sync {
     ) -> Result<Enqueued, PortError>;
 }
 
-/// Reads and sets cluster settings.
+/// Changes the cluster through SQL, as an admin: its settings, and the place of a replica.
 ///
 /// # Wrapping it
 /// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other
@@ -237,5 +237,28 @@ pub trait SettingsControl: Debug + Send + Sync {
             return inner.reset(gateway, name).await;
         }
         Err(PortError::new(super::PortErrorKind::Unsupported, "this implementation cannot reset a setting"))
+    }
+
+    /// Runs `relocate_range`, which moves the replica of `range` on `from` to `to`, and waits at most `deadline`
+    /// for the copy. If `to` already has a replica, it only drops that of `from`, and KWDB adds another later.
+    ///
+    /// KWDB takes the id of `to` for the id of its store, so call this only if the two are equal. It first
+    /// removes the range's learners, can drop a replica whose node does not answer, and ends by giving the
+    /// lease to a random replica (`RelocateRange`, sql/planner.go).
+    ///
+    /// **An implementation must not repeat the statement.** After an error the replica may have moved, so the
+    /// caller reads the range again. Fails with `Unsupported` before KWDB V3.2.0, and so does the default.
+    async fn relocate(
+        &self,
+        gateway: &Address,
+        range: RangeId,
+        from: NodeId,
+        to: NodeId,
+        deadline: Duration,
+    ) -> Result<(), PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.relocate(gateway, range, from, to, deadline).await;
+        }
+        Err(PortError::new(super::PortErrorKind::Unsupported, "this implementation cannot move a replica"))
     }
 }

@@ -107,6 +107,10 @@ impl Cells<'_> {
         })
     }
 
+    pub(super) fn required_timestamp(&self, column: &str) -> Result<Timestamp, StatementError> {
+        self.timestamp(column)?.ok_or_else(|| self.no_value_error(column))
+    }
+
     /// Parses a time such as `1795438488.808905183,0`: seconds and nanoseconds since 1970, then a logical
     /// counter, which is ignored.
     pub(super) fn expiration(&self, column: &str) -> Result<Option<Timestamp>, StatementError> {

@@ -117,6 +117,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Moves { .. } => "moving ranges",
         Query::Sizes => "sizes of stores",
         Query::Abandoned => "abandoned copies",
+        Query::RangeLog { .. } => "changes of ranges",
         Query::Statements => "statements",
         Query::Connections => "connections",
         Query::Retentions => "retentions",
@@ -207,6 +208,9 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             &["server_time", "present", "table_id", "name", "sql_type", "is_primary_tag", "partition_days"]
         }
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
+        Query::RangeLog { .. } => {
+            &["server_time", "present", "oldest", "retention", "range_id", "changed_at"]
+        }
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
         Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
@@ -280,6 +284,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Moves { stores, ranges, limit } => (select_moves(stores, ranges, *limit), "r.range_id"),
         Query::Touch { stores, ranges, limit } => (select_touch(stores, ranges, *limit), "r.range_id"),
         Query::Abandoned => (SELECT_ABANDONED.to_owned(), "r.range_id"),
+        Query::RangeLog { since } => (select_range_log(*since), "r.range_id"),
         Query::Statements => (SELECT_STATEMENTS.to_owned(), "r.node_id"),
         Query::Connections => (SELECT_CONNECTIONS.to_owned(), "r.node_id"),
         Query::Retentions => (SELECT_RETENTIONS.to_owned(), "r.table_id"),
@@ -506,6 +511,21 @@ fn select_row_counts_of(replicas: &[(RangeId, NodeId)]) -> String {
     )
 }
 
+/// The time is a literal, so that the primary key limits the scan. If no range has changed, the outer join
+/// still gives one row, without a range.
+fn select_range_log(since: Timestamp) -> String {
+    let since = since.max(Timestamp::UNIX_EPOCH).strftime("%Y-%m-%d %H:%M:%S%.6f+00:00");
+    format!(
+        "SELECT true AS present, o.oldest, (SELECT value FROM kwdb_internal.cluster_settings \
+         WHERE variable = 'server.rangelog.ttl') AS retention, c.range_id, c.changed_at \
+         FROM (SELECT min(timestamp) AS oldest FROM system.rangelog) AS o \
+         LEFT JOIN (SELECT range_id, max(timestamp) AS changed_at \
+         FROM (SELECT unnest(ARRAY[\"rangeID\", \"otherRangeID\"]) AS range_id, timestamp \
+         FROM system.rangelog WHERE timestamp >= '{since}'::TIMESTAMP) \
+         WHERE range_id IS NOT NULL GROUP BY range_id) AS c ON true"
+    )
+}
+
 fn select_settings(table: &str, names: &[String]) -> String {
     let list = names.iter().map(|name| literal(&name.to_lowercase())).collect::<Vec<_>>().join(", ");
     format!(
@@ -588,6 +608,12 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         candidates.push(Query::RowCountsOf(ranges.into_iter().zip(nodes).collect()));
     }
 
+    if let Some((_, rest)) = text.split_once("WHERE timestamp >= ")
+        && let Some((since, _)) = split_first_literal(rest)
+    {
+        candidates.extend(since.parse().ok().map(|since| Query::RangeLog { since }));
+    }
+
     if let Some((_, rest)) = text.split_once("WHERE db_name = ") {
         candidates.extend(split_first_literal(rest).map(|(database, _)| Query::Columns(database)));
     }
@@ -654,6 +680,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Retentions => Rows::Retentions(table.parse_rows(|cells| cells.required_number("table_id"))?),
         Query::Columns(_) => Rows::Columns(table.parse_rows(row::parse_column)?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
+        Query::RangeLog { .. } => Rows::RangeLog(row::parse_range_log(&table)?),
         Query::Connections => Rows::Connections(table.parse_rows(row::parse_connections)?),
         Query::Statements => Rows::Statements(table.parse_rows(row::parse_statements)?),
     };
@@ -733,6 +760,7 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::Retentions, Rows::Retentions(ids)) => {
             ids.iter().map(|id| vec![Some(id.to_string())]).collect()
         }
+        (Query::RangeLog { .. }, Rows::RangeLog(log)) => row::range_log_cells(log),
         (Query::Abandoned, Rows::Abandoned(rows)) => rows
             .iter()
             .map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::format_timestamp)])

@@ -2,15 +2,16 @@
 //! column order.
 
 use super::StatementError;
-use super::cell::{self, Cells};
+use super::cell::{self, Cells, Table};
 use crate::fact::Fact;
 use crate::rows::{
     AbandonedRow, BlocksRow, ClusterRow, ColumnRow, ConnectionsRow, JobRow, LeaseRow, LivenessRow, MoveRow,
-    NodeRow, RangeKind, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow, StartFlagsRow,
+    NodeRow, RangeKind, RangeLog, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow, StartFlagsRow,
     StatementsRow, StoreRow, StreamRow, ZoneRow,
 };
 use crate::start_command::{Arguments, ListenFlags, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
+use crate::words::parse_duration;
 
 pub(super) fn parse_cluster(cells: &Cells<'_>) -> Result<ClusterRow, StatementError> {
     Ok(ClusterRow {
@@ -276,6 +277,34 @@ pub(super) fn parse_abandoned(cells: &Cells<'_>) -> Result<AbandonedRow, Stateme
         range_id: RangeId(cells.required_number("range_id")?),
         at: cells.timestamp("removed_at")?,
     })
+}
+
+/// Every row repeats the facts of the whole log.
+pub(super) fn parse_range_log(table: &Table<'_>) -> Result<RangeLog, StatementError> {
+    let first = table.first_row()?;
+    Ok(RangeLog {
+        oldest: first.timestamp("oldest")?,
+        retention: first.text("retention").and_then(parse_duration),
+        changed: table.parse_rows(parse_range_change)?.into_iter().flatten().collect(),
+    })
+}
+
+fn parse_range_change(cells: &Cells<'_>) -> Result<Option<(RangeId, jiff::Timestamp)>, StatementError> {
+    let Some(range) = cells.number("range_id")? else { return Ok(None) };
+    Ok(Some((RangeId(range), cells.required_timestamp("changed_at")?)))
+}
+
+pub(super) fn range_log_cells(log: &RangeLog) -> Vec<Vec<Option<String>>> {
+    let oldest = log.oldest.map(cell::format_timestamp);
+    let retention = log.retention.map(|retention| format!("{}s", retention.as_secs()));
+    if log.changed.is_empty() {
+        return vec![vec![oldest, retention]];
+    }
+
+    let rows = log.changed.iter().map(|(range, at)| {
+        vec![oldest.clone(), retention.clone(), Some(range.0.to_string()), Some(cell::format_timestamp(*at))]
+    });
+    rows.collect()
 }
 
 pub(super) fn parse_zone(cells: &Cells<'_>) -> Result<ZoneRow, StatementError> {

@@ -247,6 +247,7 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::Blocks("d".into()),
         Query::Touch { stores: vec![StoreId(4)], ranges: vec![RangeId(7)], limit: 20 },
         Query::RowCounts { range: RangeId(7), nodes: vec![NodeId(1), NodeId(3)] },
+        Query::RangeLog { since: "2027-01-05T10:00:00.1234567Z".parse().unwrap() },
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))

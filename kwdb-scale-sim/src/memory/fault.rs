@@ -50,6 +50,7 @@ pub enum Call {
     Put,
     Get,
     Probe,
+    Relocate,
 }
 
 /// Selects the calls of a method that a fault applies to. Calls are numbered from 1.
@@ -227,6 +228,17 @@ impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
     /// Counts as [`Call::SetSetting`], and gets its faults.
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
         with_faults!(self, SetSetting, self.inner.reset(gateway, name).await)
+    }
+
+    async fn relocate(
+        &self,
+        gateway: &Address,
+        range: RangeId,
+        from: NodeId,
+        to: NodeId,
+        deadline: Duration,
+    ) -> Result<(), PortError> {
+        with_faults!(self, Relocate, self.inner.relocate(gateway, range, from, to, deadline).await)
     }
 }
 

@@ -21,7 +21,7 @@ use kwdb_scale_rpc::EnqueueError;
 
 use super::World;
 use super::silence::yield_once;
-use crate::model::{Enqueue, EnqueueRun, MarkChange, Phase, QueryError, RpcError};
+use crate::model::{Enqueue, EnqueueRun, MarkChange, Phase, QueryError, Relocation, RpcError, SqlRefusal};
 
 /// Virtual time that a query takes.
 const QUERY_DURATION: Duration = Duration::from_millis(8);
@@ -214,6 +214,55 @@ impl SettingsControl for SimSettings {
         let result = self.world().cluster().reset_setting(name);
         result.map_err(|refusal| PortError::new(PortErrorKind::CommandFailed, refusal.to_string()))
     }
+
+    /// Lets time pass until the replica has moved or `deadline` ends.
+    async fn relocate(
+        &self,
+        gateway: &Address,
+        range: RangeId,
+        from: NodeId,
+        to: NodeId,
+        deadline: Duration,
+    ) -> Result<(), PortError> {
+        let world = self.world();
+        let until = world.now() + deadline;
+        self.connect(gateway).await?;
+
+        let refused = |refusal| relocation_error(gateway, &refusal);
+        let relocation = world.cluster().begin_relocation(range, from, to).map_err(refused)?;
+        // Dropping `statement` takes it out of this count again.
+        world.pending_enqueues().fetch_add(1, Ordering::Relaxed);
+        let mut statement = RelocationStatement { world, relocation };
+        loop {
+            if let Some(result) = world.cluster().continue_relocation(&mut statement.relocation) {
+                return result.map_err(refused);
+            }
+            if world.now() >= until {
+                let text = format!("{gateway}: query execution canceled due to statement timeout (57014)");
+                return Err(PortError::new(PortErrorKind::Deadline, text));
+            }
+            world.let_time_pass(STEP).await;
+        }
+    }
+}
+
+/// A running `relocate_range`. Dropping it cancels its copy.
+struct RelocationStatement<'a> {
+    world: &'a World,
+    relocation: Relocation,
+}
+
+impl Drop for RelocationStatement<'_> {
+    fn drop(&mut self) {
+        self.world.pending_enqueues().fetch_sub(1, Ordering::Relaxed);
+        self.world.cluster().cancel_relocation(&self.relocation);
+    }
+}
+
+fn relocation_error(gateway: &Address, refusal: &SqlRefusal) -> PortError {
+    let is_unknown_function = refusal.code == "42883";
+    let kind = if is_unknown_function { PortErrorKind::Unsupported } else { PortErrorKind::Other };
+    PortError::new(kind, format!("{gateway}: {} ({})", refusal.message, refusal.code))
 }
 
 impl SimControl {

@@ -110,6 +110,8 @@ pub struct Cluster {
     pub(crate) weakened: BTreeMap<RangeId, Vec<NodeId>>,
     /// When a queue last removed a learner of each range, by range id.
     pub(crate) abandoned: std::collections::BTreeMap<u64, Nanos>,
+    /// The time and the range of each row in `system.rangelog`, oldest first.
+    pub(crate) range_log: Vec<(Nanos, RangeId)>,
     /// The ranges in which a scanner has found no work, since the last change that could give them some. Most
     /// simulated time passes at rest, where judging them again would be most of the model's cost.
     pub(crate) at_rest: Vec<bool>,
@@ -157,6 +159,7 @@ impl Cluster {
             bytes_abandoned: 0,
             weakened: BTreeMap::new(),
             abandoned: Default::default(),
+            range_log: Vec::new(),
             at_rest: Vec::new(),
             config,
         };

@@ -52,6 +52,8 @@ mod membership;
 mod network;
 mod pool;
 mod raft;
+mod range_log;
+mod relocation;
 mod replicas;
 mod row_counts;
 mod rows;
@@ -77,6 +79,7 @@ pub use hold::Gate;
 pub(crate) use hold::Hold;
 pub use membership::MembershipStatus;
 pub use network::Link;
+pub(crate) use relocation::Relocation;
 pub(crate) use settings::parse_duration;
 pub(crate) use types::MarkChange;
 pub use types::{

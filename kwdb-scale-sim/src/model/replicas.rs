@@ -177,8 +177,9 @@ impl Cluster {
         let Some(range) = self.ranges.get_mut(range_index) else { return };
         range.learners.push(add);
         range.copy_rows_to(add);
-        range.change = Some(Change { number, add, remove, queue, began, arrives });
+        range.change = Some(Change { number, add, remove, queue, began, arrives, is_relocation: false });
         let bytes = range.bytes;
+        self.log_change(range_index);
 
         if let Some(store) = queue.and_then(|store| self.store_mut(store)) {
             store.awaited_change = Some(number);
@@ -208,6 +209,9 @@ impl Cluster {
         }
         if let Some(store) = self.store_mut(store) {
             store.replicas.extend(left.keys());
+        }
+        for range_index in left.keys() {
+            self.log_change(*range_index);
         }
         left.into_values().collect()
     }
@@ -275,7 +279,9 @@ impl Cluster {
         }
 
         // Queue the range again immediately, so that a second missing replica need not wait for the scanner.
-        if let Some(holder) = self.leaseholder_of(range_index) {
+        if !change.is_relocation
+            && let Some(holder) = self.leaseholder_of(range_index)
+        {
             self.enqueue(range_index, holder, ROUTINE_PRIORITY);
         }
     }
@@ -286,6 +292,7 @@ impl Cluster {
         range.learners.retain(|learner| *learner != change.add);
         range.voters.push(change.add);
         self.replicas_added += 1;
+        self.log_change(range_index);
 
         if let Some(replaced) = change.remove {
             self.remove_voter(range_index, replaced);
@@ -388,6 +395,7 @@ impl Cluster {
         if let Some(range) = self.ranges.get_mut(range_index) {
             range.lacking_rows.remove(&id);
         }
+        self.log_change(range_index);
 
         let bytes = self.ranges.get(range_index).map_or(0, |range| range.bytes);
         let old_files = self.ranges.get(range_index).and_then(|range| self.files_left_by(range));

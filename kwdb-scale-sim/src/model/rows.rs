@@ -52,6 +52,7 @@ impl Cluster {
             }
             Query::Sizes => self.size_rows(),
             Query::Abandoned => self.abandoned_rows(),
+            Query::RangeLog { since } => Rows::RangeLog(self.range_log_since(*since)),
             // No simulated row expires.
             Query::Retentions => Rows::Retentions(Vec::new()),
             Query::Columns(database) => Rows::Columns(self.column_rows(database)),
@@ -287,7 +288,7 @@ impl Cluster {
     }
 
     /// Converts a time of the model, rounded down to the microseconds that KWDB's TIMESTAMP columns hold.
-    fn timestamp_in_micros(&self, at: Nanos) -> jiff::Timestamp {
+    pub(super) fn timestamp_in_micros(&self, at: Nanos) -> jiff::Timestamp {
         self.timestamp(at - at % 1000)
     }
 

@@ -114,6 +114,8 @@ impl Cluster {
             copy_time: 0,
         });
 
+        // The table's ranges are split off the last one.
+        self.log_change(self.ranges.len().saturating_sub(1));
         self.add_table_ranges(self.tables.len() - 1, id, &spec);
         self.refresh_policies();
         Ok(id)
@@ -184,6 +186,8 @@ impl Cluster {
                 bytes: parent.bytes,
             };
             self.add_range(range, Placement::same_as(&parent));
+            // Range ids count from 1, and indices from 0.
+            self.log_change(parent.id as usize - 1);
         }
 
         self.refresh_policies();
@@ -332,6 +336,7 @@ impl Cluster {
             gauge: None,
         });
         self.set_lease(index, leaseholder);
+        self.log_change(index);
 
         // A split puts the new range into the queue at once.
         if let Some(holder) = leaseholder {

@@ -8,6 +8,7 @@ use kwdb_scale_core::words::{parse_size, size};
 
 pub(super) const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 pub(super) const RANGE_CACHE: &str = "sql.distsql.ts_range_cache.enabled";
+pub(super) const RANGE_LOG_TTL: &str = "server.rangelog.ttl";
 
 /// Defaults for the release of that build tag.
 pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
@@ -33,6 +34,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
         ("server.advanced_distributed_operations.enabled", "false"),
         ("server.declined_reservation_timeout", "1s"),
         ("server.failed_reservation_timeout", "5s"),
+        (RANGE_LOG_TTL, "720h0m0s"),
         ("server.shutdown.drain_wait", "0s"),
         ("server.shutdown.query_wait", "10s"),
         ("server.sql_connections.max_limit", "200"),

@@ -254,11 +254,13 @@ pub(crate) struct Change {
     pub(crate) number: u64,
     pub(crate) add: StoreId,
     pub(crate) remove: Option<StoreId>,
-    /// The store whose replicate queue started the change. `None` if an `EnqueueRange` request started it.
+    /// The store whose replicate queue started the change. `None` if a request or a statement did.
     pub(crate) queue: Option<StoreId>,
     pub(crate) began: Nanos,
     /// Time at which its snapshot finishes arriving.
     pub(crate) arrives: Nanos,
+    /// True if `relocate_range` started it. No queue then looks at the range when it ends.
+    pub(crate) is_relocation: bool,
 }
 
 /// The state of a range's Raft group. See `idle`.

@@ -1,7 +1,7 @@
 //! Answers statements from the model.
 
 use kwdb_scale_core::rows::{Query, RangeKind, Rows, StartFlagsRow};
-use kwdb_scale_core::topology::RangeId;
+use kwdb_scale_core::topology::{NodeId, RangeId};
 use kwdb_scale_core::{start_command, statement};
 use tokio::sync::watch;
 
@@ -45,6 +45,9 @@ impl Handler for NodeServer {
 
     /// Answers a statement. While the node hangs, retries at every tick.
     async fn query(&self, user: &str, sql: &str) -> Result<Reply, SqlError> {
+        if let Some((range, from, to)) = parse_relocation(sql) {
+            return self.relocate(user, range, from, to).await;
+        }
         loop {
             match self.answer(user, sql) {
                 Answered::Now(answer) => return answer,
@@ -74,6 +77,27 @@ impl NodeServer {
         let mut cluster = self.hub().cluster();
         cluster.apply_side_effects_of(query);
         cluster.rows(self.sql_address(), query)
+    }
+
+    async fn relocate(
+        &self,
+        user: &str,
+        range: RangeId,
+        from: NodeId,
+        to: NodeId,
+    ) -> Result<Reply, SqlError> {
+        self.admitted().await;
+        self.require_admin(user, "relocate range")?;
+
+        let mut relocation = self.hub().cluster().begin_relocation(range, from, to)?;
+        loop {
+            let ended = self.hub().cluster().continue_relocation(&mut relocation);
+            if let Some(result) = ended {
+                result?;
+                return Ok(Reply::value("relocate_range", "t"));
+            }
+            self.hub().tick().await;
+        }
     }
 
     /// Answers any statement: the library's queries first, then those of [`Statement`].
@@ -299,6 +323,14 @@ impl NodeServer {
     }
 }
 
+/// Parses `SELECT relocate_range(7, 1, 4)`.
+fn parse_relocation(sql: &str) -> Option<(RangeId, NodeId, NodeId)> {
+    let arguments = sql.trim().strip_prefix("SELECT relocate_range(")?.strip_suffix(')')?;
+    let arguments: Vec<&str> = arguments.split(',').map(str::trim).collect();
+    let [range, from, to] = arguments.as_slice() else { return None };
+    Some((RangeId(range.parse().ok()?), NodeId(from.parse().ok()?), NodeId(to.parse().ok()?)))
+}
+
 fn constant_text(value: Value, user: &str, cluster: &Cluster) -> String {
     match value {
         Value::Text(text) => text.to_owned(),
@@ -339,7 +371,7 @@ fn admin_table(query: &Query) -> Option<&'static str> {
         | Query::LeasesOf(_)
         | Query::ReplicaCounts(_) => Some("ranges_no_leases"),
         Query::StartFlags | Query::Connections => Some("kv_node_status"),
-        Query::Settings(_) => Some("cluster_settings"),
+        Query::Settings(_) | Query::RangeLog { .. } => Some("cluster_settings"),
         _ => None,
     }
 }

@@ -282,6 +282,19 @@ impl SettingsControl for Watched {
             self.inner.settings.reset(gateway, name).inspect_ok(|()| self.probe.after_setting(name));
         self.probe.call(Call::SettingWrites, writing).await
     }
+
+    async fn relocate(
+        &self,
+        gateway: &Address,
+        range: RangeId,
+        from: NodeId,
+        to: NodeId,
+        deadline: Duration,
+    ) -> Result<(), PortError> {
+        self.probe.before_act(format!("relocate {range} from {from} to {to}"));
+        let moving = self.inner.settings.relocate(gateway, range, from, to, deadline);
+        self.probe.call(Call::MoveRequests, moving).await
+    }
 }
 
 #[async_trait]
