@@ -12,6 +12,7 @@ use super::config::Config;
 use super::hold::Hold;
 use super::network::Network;
 use super::settings::ParsedSettings;
+use super::short_copies::Shortfall;
 use super::state::{Disk, Gossiped, Member, Process, Range, Store, Table};
 use super::time::{self, MILLISECOND, Nanos, Queue, Rng, nanos};
 use super::types::ZoneTarget;
@@ -34,6 +35,8 @@ pub(crate) enum Event {
     RunQueue { process: usize, store: StoreId },
     /// A replica change finishes.
     Finish { range: usize, number: u64 },
+    /// The Raft leader's own copy of a time-series range begins to arrive, and empties the new replica.
+    SecondCopy { range: usize, store: StoreId, shortfall: Shortfall },
     /// A queue finds that the learner of its copy has been removed.
     LostCopyEnds { range: usize, number: u64, queue: StoreId },
     /// A store gossips its counts, because they have changed.
@@ -110,6 +113,8 @@ pub struct Cluster {
     pub(crate) weakened: BTreeMap<RangeId, Vec<NodeId>>,
     /// When a queue last removed a learner of each range, by range id.
     pub(crate) abandoned: std::collections::BTreeMap<u64, Nanos>,
+    /// See [`shorten_next_copies`](Self::shorten_next_copies).
+    pub(crate) copies_to_shorten: usize,
     /// The time and the range of each row in `system.rangelog`, oldest first.
     pub(crate) range_log: Vec<(Nanos, RangeId)>,
     /// The ranges in which a scanner has found no work, since the last change that could give them some. Most
@@ -159,6 +164,7 @@ impl Cluster {
             bytes_abandoned: 0,
             weakened: BTreeMap::new(),
             abandoned: Default::default(),
+            copies_to_shorten: 0,
             range_log: Vec::new(),
             at_rest: Vec::new(),
             config,
@@ -335,6 +341,9 @@ impl Cluster {
             Event::Scan { process, store } => self.scan(process, store),
             Event::RunQueue { process, store } => self.run_replicate_queue(process, store),
             Event::Finish { range, number } => self.finish_change(range, number),
+            Event::SecondCopy { range, store, shortfall } => {
+                self.receive_second_copy(range, store, shortfall)
+            }
             Event::LostCopyEnds { range, number, queue } => self.end_lost_copy(range, number, queue),
             Event::GossipStore { process, store } => self.gossip_store(process, store),
             Event::PeriodicGossip { process, store } => self.gossip_periodically(process, store),

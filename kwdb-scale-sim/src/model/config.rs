@@ -70,6 +70,9 @@ pub struct Config {
     pub store_capacity: u64,
     /// Bytes of that file system that other programs use.
     pub store_foreign: u64,
+    /// The chance, from 0 to 1, that a time-series copy arrives short if it begins while the range's lease
+    /// holder is not yet its Raft leader. With the default of 0, the leader follows the lease at once.
+    pub short_copy_chance: f64,
     /// Periods and delays.
     pub timings: Timings,
 }
@@ -103,6 +106,7 @@ impl Default for Config {
             // The disk has about 270 GB, of which other programs use 40 GB.
             store_capacity: 270_553_174_016,
             store_foreign: 40_000_000_000,
+            short_copy_chance: 0.0,
             timings: Timings::default(),
         }
     }

@@ -61,6 +61,7 @@ mod scanner;
 mod schema;
 mod series;
 mod settings;
+mod short_copies;
 mod state;
 mod streams;
 mod time;

@@ -108,12 +108,15 @@ impl Cluster {
     }
 
     /// Returns the leaseholder if it can lead, or else another voter. A voter that lags can vote, but not
-    /// win.
-    fn leader(&self, range: &Range) -> Option<StoreId> {
+    /// win. Just after a lease has moved, its former holder can still be the leader.
+    pub(super) fn leader(&self, range: &Range) -> Option<StoreId> {
         if !self.has_quorum(range) || range.is_leaderless() {
             return None;
         }
-        self.current_voters(range).max_by_key(|store| range.leaseholder == Some(*store))
+
+        let late_leader = range.late_leader.filter(|(_, until)| self.now < *until).map(|(store, _)| store);
+        self.current_voters(range)
+            .max_by_key(|store| (late_leader == Some(*store), range.leaseholder == Some(*store)))
     }
 
     /// Returns each voter's position in the log. A healthy follower is one entry behind, any other at zero.

@@ -105,6 +105,7 @@ impl Cluster {
         }
 
         self.at_rest.clear();
+        self.delay_leader(range_index, from);
         if let Some(store) = from.and_then(|id| self.store_mut(id)) {
             store.leases = store.leases.saturating_sub(1);
             store.queue.remove(range_index);
@@ -173,11 +174,14 @@ impl Cluster {
         let number = self.next_change;
         let began = self.now;
         let arrives = self.schedule_snapshot(range_index, add);
+        self.take_in_waiting_rows(range_index);
+        let second_copy = self.draw_second_copy(range_index);
 
         let Some(range) = self.ranges.get_mut(range_index) else { return };
         range.learners.push(add);
         range.copy_rows_to(add);
-        range.change = Some(Change { number, add, remove, queue, began, arrives, is_relocation: false });
+        range.change =
+            Some(Change { number, add, remove, queue, began, arrives, is_relocation: false, second_copy });
         let bytes = range.bytes;
         self.log_change(range_index);
 
@@ -293,6 +297,7 @@ impl Cluster {
         range.voters.push(change.add);
         self.replicas_added += 1;
         self.log_change(range_index);
+        self.schedule_second_copy(range_index, change);
 
         if let Some(replaced) = change.remove {
             self.remove_voter(range_index, replaced);
@@ -394,6 +399,7 @@ impl Cluster {
     fn forget_replica(&mut self, range_index: usize, id: StoreId) {
         if let Some(range) = self.ranges.get_mut(range_index) {
             range.lacking_rows.remove(&id);
+            range.waiting_rows.remove(&id);
         }
         self.log_change(range_index);
 

@@ -30,6 +30,7 @@ impl Cluster {
         let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
         for range in self.ranges.iter_mut().filter(|range| range.kind == RangeKind::TimeSeries) {
             range.lacking_rows.extend(range.voters.iter().filter(|store| stores.contains(store)));
+            range.waiting_rows.retain(|store, _| !stores.contains(store));
         }
     }
 
@@ -41,6 +42,7 @@ impl Cluster {
         let Some(store) = range.voters.iter().find(|store| stores.contains(store)) else { return false };
 
         range.lacking_rows.insert(*store);
+        range.waiting_rows.remove(store);
         true
     }
 
@@ -149,7 +151,8 @@ impl Cluster {
         }
     }
 
-    /// Returns each voter that has [lost its rows](Self::lose_rows), or is a copy of one that had.
+    /// Returns each voter that has [lost its rows](Self::lose_rows), has [arrived
+    /// short](Self::shorten_next_copies), or is a copy of such a voter.
     pub fn short_replicas(&self) -> Vec<(RangeId, NodeId)> {
         let mut replicas = Vec::new();
         for range in &self.ranges {
@@ -158,6 +161,13 @@ impl Cluster {
             }
         }
         replicas
+    }
+
+    /// Returns the ranges in which every voter is [short](Self::short_replicas), so that no rewrite can bring
+    /// their rows back. A complete replica counts even if its node is down.
+    pub fn ranges_without_complete_replica(&self) -> Vec<RangeId> {
+        let is_lost = |range: &&Range| range.voters.iter().all(|store| range.lacking_rows.contains(store));
+        self.ranges.iter().filter(is_lost).map(|range| RangeId(range.id)).collect()
     }
 
     /// Gives every time-series table the same columns, of which the last was added after the tag.

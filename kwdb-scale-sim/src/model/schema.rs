@@ -1,6 +1,6 @@
 //! Ranges and tables: those that exist after `init`, and those created later.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
@@ -327,7 +327,9 @@ impl Cluster {
             voters,
             learners: Vec::new(),
             lacking_rows: BTreeSet::new(),
+            waiting_rows: BTreeMap::new(),
             leaseholder: None,
+            late_leader: None,
             lease_lapsed: false,
             activity: Activity::Busy,
             bytes,

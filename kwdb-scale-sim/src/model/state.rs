@@ -8,6 +8,7 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, Locality, NodeId, StartMode, StoreId};
 
 use super::network::StaleGossip;
+use super::short_copies::Shortfall;
 use super::time::Nanos;
 use super::types::{NodeStart, Phase};
 
@@ -261,6 +262,8 @@ pub(crate) struct Change {
     pub(crate) arrives: Nanos,
     /// True if `relocate_range` started it. No queue then looks at the range when it ends.
     pub(crate) is_relocation: bool,
+    /// Set if the Raft leader sends a copy too.
+    pub(crate) second_copy: Option<Shortfall>,
 }
 
 /// The state of a range's Raft group. See `idle`.
@@ -296,7 +299,11 @@ pub(crate) struct Range {
     pub(crate) learners: Vec<StoreId>,
     /// The voters and learners that lack their time-series rows.
     pub(crate) lacking_rows: BTreeSet<StoreId>,
+    /// Those of them whose rows wait in a temporary file, with the number of the process that wrote it.
+    pub(crate) waiting_rows: BTreeMap<StoreId, usize>,
     pub(crate) leaseholder: Option<StoreId>,
+    /// A former leaseholder, and the time until which it stays the Raft leader.
+    pub(crate) late_leader: Option<(StoreId, Nanos)>,
     /// True if the leaseholder has restarted. The first replica that needs the lease then takes it.
     pub(crate) lease_lapsed: bool,
     pub(crate) activity: Activity,

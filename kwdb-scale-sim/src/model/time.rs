@@ -45,6 +45,12 @@ impl Rng {
         spread(self.next(), low, high)
     }
 
+    /// Returns `true` with this probability.
+    pub(crate) fn chance(&mut self, probability: f64) -> bool {
+        const STEPS: u64 = 1 << 32;
+        ((self.next() % STEPS) as f64) < probability * STEPS as f64
+    }
+
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             let drawn = self.next() % (last as u64 + 1);

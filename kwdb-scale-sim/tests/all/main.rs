@@ -19,6 +19,7 @@ mod memory_kwbase;
 mod memory_operations;
 mod memory_pace;
 mod model_cli;
+mod model_copies;
 mod model_links;
 mod model_pace;
 mod model_properties;
