@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::ports::{FactSource, SettingsControl};
+use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_sim::contract::{self, FactsFixture, WallClock};
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security};
 use kwdb_scale_sim::process::{Listeners, Pace, refusing_address, reserve_addresses};
@@ -70,4 +72,42 @@ async fn port_contracts_hold_on_a_secure_cluster() {
     let security = Security::Ca(std::fs::read_to_string(certs_dir.join("ca.crt")).unwrap());
 
     assert_contracts_hold(security, Some(&certs_dir)).await;
+}
+
+#[tokio::test]
+async fn relocated_replica_shows_in_the_log_of_ranges() {
+    count_only_idle_time();
+    let (_reservation, addresses) = reserve_addresses(4).unwrap();
+    let gateway = &addresses[0];
+    let mut cluster = Cluster::new(Config { first_store_id: 1, ..Config::default() });
+    for address in &addresses {
+        cluster.start_node(NodeStart::new(address.clone(), addresses.to_vec())).unwrap();
+    }
+    cluster.advance(Duration::from_secs(2));
+    cluster.init(gateway).unwrap();
+    cluster.advance(Duration::from_secs(300));
+    let mut listeners = Listeners::new(Arc::new(Mutex::new(cluster)), Pace::Times(20.0));
+    listeners.open(gateway).await.unwrap();
+    let source = SqlSource::builder([gateway.clone()]).build().unwrap();
+
+    let listed = source.fetch(gateway, &Query::Ranges).await.unwrap();
+    let Rows::Ranges(ranges) = listed.rows else { panic!() };
+    let range = ranges.last().unwrap();
+    let (holders, free): (Vec<u32>, Vec<u32>) =
+        (1..=4).partition(|id| range.replicas.iter().any(|store| store.0 == *id));
+    let deadline = Duration::from_secs(600);
+    source.relocate(gateway, range.range_id, NodeId(holders[0]), NodeId(free[0]), deadline).await.unwrap();
+
+    let since = listed.server_time;
+    let Rows::RangeLog(log) = source.fetch(gateway, &Query::RangeLog { since }).await.unwrap().rows else {
+        panic!()
+    };
+    assert!(log.oldest.unwrap() < since && log.changed[&range.range_id] >= since, "{log:?}");
+    assert_eq!(log.retention.unwrap().as_hours(), 720);
+
+    let since = since + Duration::from_secs(86_400);
+    let Rows::RangeLog(quiet) = source.fetch(gateway, &Query::RangeLog { since }).await.unwrap().rows else {
+        panic!()
+    };
+    assert_eq!((quiet.oldest, quiet.retention, quiet.changed.len()), (log.oldest, log.retention, 0));
 }

@@ -1,8 +1,11 @@
-//! Tests reading and changing cluster settings.
+//! Tests reading and changing cluster settings, and moving a replica.
+
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortErrorKind, SettingsControl};
 use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::statement;
+use kwdb_scale_core::topology::{NodeId, RangeId};
 
 use super::{canned_rows, source};
 use crate::fake::{self, Fake, Talk, cells, failure};
@@ -97,4 +100,40 @@ async fn an_invalid_setting_name_is_never_sent() {
 
     assert_eq!(e.kind(), PortErrorKind::Config);
     assert!(node.heard().is_empty(), "{:?}", node.heard());
+}
+
+/// Takes the timeout of a relocation. Then fails the relocation with `code`, or hangs up without one.
+async fn node_that_fails_a_relocation(code: Option<&'static str>) -> Fake {
+    Fake::start(move |_, stream, heard| async move {
+        let mut talk = Talk::new(stream, heard);
+        talk.log_in().await?;
+        talk.set().await?;
+        while talk.message().await?.is_some()
+            && let Some(code) = code
+        {
+            talk.send(&failure(code, "it has failed")).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn relocation_has_its_own_timeout_and_is_never_sent_twice() {
+    for (code, kind) in [
+        (None, PortErrorKind::ConnectionLost),
+        (Some("40001"), PortErrorKind::Other),
+        (Some("42883"), PortErrorKind::Unsupported),
+    ] {
+        let node = node_that_fails_a_relocation(code).await;
+        let source = source(&node.address);
+
+        let moving =
+            source.relocate(&node.address, RangeId(7), NodeId(1), NodeId(4), Duration::from_secs(600));
+        let error = moving.await.unwrap_err();
+
+        assert_eq!(error.kind(), kind, "{error}");
+        let queries = Vec::from_iter(node.heard().into_iter().filter(|line| line.starts_with("Q ")));
+        assert_eq!(queries[1..], ["Q SET statement_timeout = 600000", "Q SELECT relocate_range(7, 1, 4)"]);
+    }
 }
