@@ -144,6 +144,8 @@ pub(super) struct Nudge {
     pub range: RangeId,
     /// Time limit.
     pub deadline: SignedDuration,
+    /// The RPC address of `node`, if it must confirm first that it is the range's Raft leader.
+    pub leader: Option<Address>,
 }
 
 /// The result of a [`Nudge`]: the server's answer, or the error.

@@ -1,6 +1,7 @@
 //! Replicas that KWDB is moving, and our requests to move them sooner.
 
 pub(super) mod copies;
+mod leaders;
 pub(super) mod lists;
 pub(super) mod nudge;
 pub(super) mod permission;

@@ -10,13 +10,13 @@ use jiff::{SignedDuration, Timestamp};
 use super::lists::{ListLimit, has_list_failed, listed_moves};
 use super::permission::{self, is_balancing_series, is_being_copied, may_request};
 use super::receivers::{self, Choice, Speed};
-use super::requests::{DEADLINE, Sender};
+use super::requests::{DEADLINE, Sender, Target};
 use super::watch::{DrainWatch, LAST_REPLICAS};
 use crate::execute::event::{Look, Looked};
 use crate::observation::{Observation, Store};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
-use crate::rows::{MoveRow, Query};
+use crate::rows::{MoveRow, Query, RangeKind};
 use crate::topology::{NodeId, RangeId, StoreId};
 use crate::util::time::later;
 
@@ -39,8 +39,8 @@ const PAUSE: SignedDuration = SignedDuration::from_secs(5);
 const BUSY_QUEUE_MARGIN: u64 = 16;
 /// Maximum age of a list of ranges. After that the servers may have begun to move them.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
-/// Time to wait after a range's lease has moved. A store queues a range by itself when it gets the lease,
-/// which our listing can cause. The resulting copy shows within this time.
+/// Time to wait after a range's lease has moved. Our listing can cause that. The new holder soon becomes the
+/// Raft leader, and then queues the range by itself. The resulting copy shows within this time.
 const LEASE_SETTLES_AFTER: SignedDuration = SignedDuration::from_millis(700);
 /// Maximum length of a server's error that is kept.
 const MAX_ERROR_CHARS: usize = 300;
@@ -51,7 +51,7 @@ pub(in crate::execute) struct Nudges {
     requests_small: bool,
     at_once: usize,
     /// The small ranges of the last list, with their lease holders.
-    small: VecDeque<(RangeId, NodeId)>,
+    small: VecDeque<Target>,
     /// The last list had large ranges to move.
     has_large: bool,
     /// The copies of large ranges that requests have started.
@@ -121,7 +121,7 @@ impl Nudges {
     }
 
     pub(in crate::execute) fn keep_only(&mut self, ranges: &[RangeId]) {
-        self.small.retain(|(range, _)| ranges.contains(range));
+        self.small.retain(|target| ranges.contains(&target.range));
     }
 
     /// Returns `true` if a new list is useful. While large ranges move, a list soon becomes stale, because
@@ -159,12 +159,8 @@ impl Nudges {
 
         // KWDB may soon have moved the other time-series ranges by itself, and a request would then rebalance
         // them against the switch. Or it may have begun their copies, which a request would start over.
-        if let Some(rows) = rows
-            && (!is_balancing_series(sender.obs) || sender.requests.have_been_slow())
-        {
-            self.small.retain(|(range, _)| {
-                !rows.iter().any(|row| row.range.range_id == *range && row.range.is_series())
-            });
+        if rows.is_some() && (!is_balancing_series(sender.obs) || sender.requests.have_been_slow()) {
+            self.small.retain(|target| target.kind != RangeKind::TimeSeries);
         }
 
         let has_moved = self.left != moving.left || !sender.looked.nudged.is_empty();
@@ -277,7 +273,7 @@ impl Nudges {
 
         self.small.clear();
         if self.requests_small {
-            self.small.extend(small.iter().filter_map(|row| range_and_lease_holder(obs, row)));
+            self.small.extend(small.iter().filter_map(|row| target_of(obs, row)));
         }
 
         self.record_leases(sender.at, &large);
@@ -286,9 +282,10 @@ impl Nudges {
 
         let copies_to_wait_for = 20;
         for choice in receivers::choose(large, rows, &self.large, obs, moving.filling) {
+            let Some(row) = rows.iter().find(|row| row.range.range_id == choice.range) else { continue };
             self.large.insert(choice.range, choice);
             let deadline = DEADLINE.saturating_add(choice.copy.saturating_mul(copies_to_wait_for));
-            sender.request(choice.range, choice.node, deadline);
+            sender.request(Target { range: choice.range, kind: row.range.kind, node: choice.node }, deadline);
         }
     }
 
@@ -311,7 +308,7 @@ impl Nudges {
     /// unanswered, and at most `MOST_OPEN` nudges in all.
     fn send_small(&mut self, sender: &mut Sender<'_>) {
         // This poll may show copies that have begun since the list.
-        self.small.retain(|(range, _)| {
+        self.small.retain(|Target { range, .. }| {
             let row = sender.obs.range(*range);
             sender.requests.is_free(*range)
                 && !row.is_some_and(|row| is_being_copied(sender.obs, &sender.gone, row))
@@ -326,8 +323,8 @@ impl Nudges {
         let room_in_all = MOST_OPEN.saturating_sub(requests.open().count());
         let room = room_for_recent.min(room_in_all).min(self.small.len());
 
-        for (range, node) in self.small.drain(..room) {
-            sender.request(range, node, DEADLINE);
+        for target in self.small.drain(..room) {
+            sender.request(target, DEADLINE);
         }
     }
 
@@ -445,9 +442,9 @@ fn has_asked_for_list(looked: &Looked) -> bool {
     looked.replies.iter().any(|reply| matches!(reply.query, Query::Sizes | Query::Moves { .. }))
 }
 
-fn range_and_lease_holder(obs: &Observation, row: &MoveRow) -> Option<(RangeId, NodeId)> {
+fn target_of(obs: &Observation, row: &MoveRow) -> Option<Target> {
     let holder = obs.node_of_store(row.lease_store?)?;
-    Some((row.range.range_id, holder.id))
+    Some(Target { range: row.range.range_id, kind: row.range.kind, node: holder.id })
 }
 
 fn staying_stores<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Iterator<Item = &'a Store> {

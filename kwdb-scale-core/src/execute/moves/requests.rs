@@ -18,12 +18,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
+use super::leaders::Leaders;
 use super::lists::ListLimit;
 use crate::execute::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::ports::{Enqueued, Gateway, PortErrorKind, Ports};
-use crate::rows::{Query, Rows};
+use crate::rows::{Query, RangeKind, Rows};
 use crate::topology::{Address, NodeId, RangeId};
 use crate::util::time::later;
 
@@ -245,11 +246,27 @@ pub(in crate::execute) struct Sender<'a> {
     pub wake: Option<Timestamp>,
 }
 
+/// A range to request, and the node that should hold its lease.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::execute) struct Target {
+    pub range: RangeId,
+    pub kind: RangeKind,
+    pub node: NodeId,
+}
+
 impl Sender<'_> {
-    pub(in crate::execute) fn request(&mut self, range: RangeId, node: NodeId, deadline: SignedDuration) {
+    pub(in crate::execute) fn request(&mut self, target: Target, deadline: SignedDuration) {
+        let Target { range, kind, node } = target;
+        let address = self.obs.nodes.get(&node).and_then(|node| node.address.known());
+        let leader = match (kind, address) {
+            (RangeKind::Relational, _) => None,
+            (_, Some(address)) => Some(address.clone()),
+            (_, None) => return self.requests.rest(range, later(self.at, AFTER_ERROR)),
+        };
+
         let until = later(self.at, deadline.saturating_add(ACT_MARGIN));
         self.requests.open.insert(range, Open { node, since: self.at, until });
-        self.requests.due.push(Nudge { via: self.via.clone(), node, range, deadline });
+        self.requests.due.push(Nudge { via: self.via.clone(), node, range, deadline, leader });
     }
 }
 
@@ -269,9 +286,15 @@ impl Running {
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
         futures.retain(|range, _| !look.cancelled.contains(range));
 
-        for Nudge { via, node, range, deadline } in look.nudges.iter().cloned() {
+        let leaders = Leaders::ask(ports, &look.nudges);
+        for nudge in &look.nudges {
+            let objection = leaders.objection_to(nudge);
+            let Nudge { via, node, range, deadline, .. } = nudge.clone();
             let queue = queue.clone();
             let request = async move {
+                if let Some(why) = objection.await {
+                    return Ok(Enqueued::Stale(why));
+                }
                 queue
                     .enqueue(&via, node, range, deadline.unsigned_abs())
                     .await

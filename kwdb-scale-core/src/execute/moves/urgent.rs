@@ -8,12 +8,12 @@ use jiff::{SignedDuration, Timestamp};
 use super::lists::{MAX_LISTED, listed_moves};
 use super::permission::{self, may_request};
 use super::receivers::Speed;
-use super::requests::{DEADLINE, Sender};
+use super::requests::{DEADLINE, Sender, Target};
 use crate::execute::event::Look;
 use crate::fact::Fact;
 use crate::ports::Gateway;
 use crate::rows::{Query, RangeKind, Rows};
-use crate::topology::{NodeId, RangeId, StoreId};
+use crate::topology::{RangeId, StoreId};
 use crate::util::time::later;
 
 const AT_ONCE: usize = 8;
@@ -34,7 +34,7 @@ pub(in crate::execute) struct Urgent {
     /// Ranges whose lease holders the next poll looks up.
     to_list: Vec<(RangeId, RangeKind)>,
     /// The result of the last lookup, and its time.
-    to_ask: VecDeque<(RangeId, NodeId)>,
+    to_ask: VecDeque<Target>,
     listed: Option<Timestamp>,
     /// Earliest time of the next lookup. A lookup scans the meta ranges, so lookups may take at most half of
     /// the time.
@@ -105,7 +105,7 @@ impl Urgent {
             let first_live =
                 nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false));
             match first_live {
-                Some(node) => self.to_ask.push_back((range, node.id)),
+                Some(node) => self.to_ask.push_back(Target { range, kind, node: node.id }),
                 None if kind == RangeKind::Relational => sender.requests.rest(range, later(at, LOOKUP_PAUSE)),
                 // A time-series range may never qualify for a nudge, for example if it is large. It waits
                 // longer, to leave room in the lookups for others.
@@ -118,15 +118,15 @@ impl Urgent {
     /// `AT_ONCE` nudges are unanswered. Discards a lookup that is older than `LIST_LASTS`.
     fn send_requests(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
         let is_fresh = self.listed.is_some_and(|listed| sender.at.duration_since(listed) <= LIST_LASTS);
-        self.to_ask.retain(|(range, _)| is_fresh && wanted.contains_key(range));
+        self.to_ask.retain(|target| is_fresh && wanted.contains_key(&target.range));
 
         // Count only nudges of ranges that are still wanted. Once a range has dropped its surplus replicas,
         // its nudge may go on with a long copy, which must not hold up the others.
         let open = sender.requests.open().filter(|(range, _)| wanted.contains_key(range)).count();
         let room = AT_ONCE.saturating_sub(open).min(self.to_ask.len());
-        for (range, node) in self.to_ask.drain(..room) {
-            self.seen.insert(range);
-            sender.request(range, node, DEADLINE);
+        for target in self.to_ask.drain(..room) {
+            self.seen.insert(target.range);
+            sender.request(target, DEADLINE);
         }
     }
 

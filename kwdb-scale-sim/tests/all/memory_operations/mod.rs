@@ -2,6 +2,7 @@
 
 mod interruptions;
 mod joining;
+mod leaders;
 mod leaving;
 mod slow_copies;
 mod stopping;
