@@ -34,8 +34,9 @@
 //!
 //! The model follows the observed behaviour and the source of KWDB V3.2.1. It covers replication factors, the
 //! allocator's order of actions, the scanner's pace, gossip delays, status rows that are never deleted, the
-//! lag of a restarted node, and a decommission that hangs silently when no store can take a replica. It does
-//! not model data, transactions, load or clock skew.
+//! lag of a restarted node, and a decommission that hangs silently when no store can take a replica. On
+//! request, [time-series copies arrive short](Config::short_copy_chance). It does not model
+//! data, transactions, load or clock skew.
 
 mod allocator;
 mod cluster;

@@ -4,6 +4,8 @@
 //! (`kv/kvserver/raft_snapshot_queue.go` of V3.2.1). The receiver deletes the range's rows when the second copy
 //! begins, and Raft then ignores that copy. Its rows wait in a temporary file, which the node takes in before it
 //! next sends a time-series copy, and which a restart deletes.
+//!
+//! The fault is more frequent here than in KWDB, whose new lease holder queues a range only once it leads it.
 
 use std::time::Duration;
 
