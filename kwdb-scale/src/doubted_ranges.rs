@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use kwdb_scale_core::comparison::Comparison;
 use kwdb_scale_core::topology::RangeId;
 
-/// The next plan or resume counts these first. Its sample would otherwise miss them, and each retry would cost
+/// The next plan counts these first. Its sample would otherwise miss them, and each retry would cost
 /// a comparison of all ranges.
 #[derive(Default)]
 pub(crate) struct DoubtedRanges(Mutex<Vec<RangeId>>);

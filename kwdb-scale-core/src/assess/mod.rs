@@ -31,8 +31,9 @@ pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, catalogue, risks};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
-    advise_rewrite, balances_series, copies_series, enabled_streams, enables_unit, flag_conflicts,
-    ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
+    advise_longer_counts, advise_rewrite, balances_series, copies_series, enabled_streams, enables_unit,
+    flag_conflicts, ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off,
+    switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;

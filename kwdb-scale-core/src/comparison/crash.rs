@@ -1,6 +1,6 @@
 //! The members that went down while their rows were counted, and what a person can do about them.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{live_voters, series_ranges};
 use crate::observation::Observation;
@@ -10,7 +10,7 @@ use crate::warning::{Warning, WarningKind};
 
 /// A member that went down or restarted while its rows were counted, and had not drained. Its time-series files
 /// are probably damaged, so that each further count crashes it again, and so does each copy that it sends.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Crash {
     /// The member.

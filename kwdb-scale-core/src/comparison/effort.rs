@@ -17,8 +17,10 @@ pub enum Effort {
     Preview,
     /// A change waits for a sample.
     Usual,
-    /// Replicas are moving already, and their supervision waits.
+    /// A take-over is being planned, so replicas move without supervision.
     Urgent,
+    /// Replicas are moving, and their supervision waits for a sample of those that have arrived.
+    Midway,
     /// A repair is being planned.
     BeforeRepair,
 }
@@ -40,11 +42,6 @@ impl Effort {
     /// node would crash on its first copy instead, which comes after the mark.
     pub(crate) fn spares_quorum(self) -> bool {
         self != Self::BeforeRepair
-    }
-
-    /// Returns `true` if an operation reports its progress, and keeps to the caller's budget meanwhile.
-    pub(crate) fn may_take_long(self) -> bool {
-        matches!(self, Self::Proof | Self::Preview)
     }
 
     pub(crate) fn counts_all(self) -> bool {
@@ -79,7 +76,7 @@ impl Effort {
         match self {
             Self::Full | Self::Proof => None,
             Self::Preview | Self::Usual => Some(SignedDuration::from_secs(10)),
-            Self::Urgent | Self::BeforeRepair => Some(SignedDuration::from_secs(2)),
+            Self::Urgent | Self::Midway | Self::BeforeRepair => Some(SignedDuration::from_secs(2)),
         }
     }
 
@@ -88,6 +85,7 @@ impl Effort {
     pub(crate) fn time_to_settle(self) -> SignedDuration {
         match self {
             Self::Full | Self::Proof | Self::Preview | Self::Usual => SignedDuration::from_mins(2),
+            Self::Midway => SignedDuration::from_secs(30),
             Self::Urgent | Self::BeforeRepair => SignedDuration::from_secs(20),
         }
     }

@@ -10,6 +10,7 @@
 //! A count can crash a node whose files are torn, as a client's query can. So only the plan of a repair asks
 //! a node that a quorum depends on. While a member is down and still has replicas, that is usually every node.
 
+mod counts;
 mod crash;
 mod effort;
 #[doc(hidden)]
@@ -21,6 +22,8 @@ use std::fmt;
 use jiff::SignedDuration;
 use serde::Serialize;
 
+pub use self::counts::EqualRanges;
+pub(crate) use self::counts::GoodCounts;
 pub use self::crash::Crash;
 pub use self::effort::Effort;
 pub use self::rewrite::Rewrite;
@@ -87,6 +90,15 @@ pub struct Comparison {
     /// `true` if something was left out that a later comparison could reach.
     #[serde(skip)]
     pub(crate) has_passing_gap: bool,
+    /// `true` if a replica was left out because it was catching up, a member was down, or a range lacked a replica.
+    #[serde(skip)]
+    pub(crate) awaits_health: bool,
+    /// The ranges that KWDB has changed again during the last pass, so that they have no good count.
+    #[serde(skip)]
+    pub(crate) changed: Vec<RangeId>,
+    /// The ranges whose short replicas are known to have arrived so.
+    #[serde(skip)]
+    pub(crate) short_copies: BTreeSet<RangeId>,
     /// Empty if a node was left out.
     #[serde(skip)]
     pub(crate) equal: BTreeSet<RangeId>,
@@ -178,6 +190,11 @@ impl Comparison {
         self.equal.contains(&range)
     }
 
+    /// Returns the short replicas for which a copy is not known to be at fault.
+    pub(crate) fn short_in_doubt(&self) -> Vec<ShortReplica> {
+        self.short.iter().filter(|replica| !self.short_copies.contains(&replica.range)).cloned().collect()
+    }
+
     pub(crate) fn differing(&self) -> impl Iterator<Item = &ShortReplica> {
         self.short.iter().chain(&self.suspected)
     }
@@ -190,19 +207,16 @@ impl Comparison {
         Some(Warning::new(WarningKind::RowsUnsettled, text))
     }
 
-    /// Warns of the ranges that had to be compared, and were not. A crash has a warning of its own.
+    /// Warns of the ranges that had to be compared, and were not. A crash has a warning of its own, and a member
+    /// that has gone down is waited for.
     pub(crate) fn warning_of_gaps(&self, effort: Effort) -> Option<Warning> {
         let text = match self.describe_cut(effort) {
-            _ if !self.crashes.is_empty() => return None,
+            _ if !self.fallen.is_empty() => return None,
             Some(cut) => cut,
             None if self.failed.is_empty() => return None,
             None => describe_failures(&self.failed),
         };
-        let mut warning = Warning::new(WarningKind::RowsNotCompared, text);
-        if effort.is_proof() {
-            warning.node = self.fallen.first().copied();
-        }
-        Some(warning)
+        Some(Warning::new(WarningKind::RowsNotCompared, text))
     }
 
     /// Says why a proof is no result. Returns `None` if it has reached its end, and for any other effort.

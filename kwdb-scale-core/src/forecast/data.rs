@@ -6,6 +6,7 @@ use super::bytes::{Amount, Holdings, sum_if_known, used_bytes};
 use crate::assess::{
     Data, Flow, Layout, Load, Member, Members, balances_series, count_factors, table_factors,
 };
+use crate::comparison::series_ranges;
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::zone::ZoneSet;
@@ -170,6 +171,20 @@ fn is_in_user_database(range: &RangeRow) -> bool {
 }
 
 impl Moves {
+    /// Returns the fraction of the time-series ranges that get a new replica, summed over the rounds.
+    pub(super) fn share_to_recount(&self, observation: &Observation, plan: &Plan) -> f64 {
+        let ranges = Vec::from_iter(series_ranges(observation));
+        let leaving = plan.change.remove.iter().filter_map(|id| observation.nodes.get(id));
+        let on_leaving: usize =
+            leaving.map(|node| ranges.iter().filter(|range| node.holds(range)).count()).sum();
+        let all: usize = ranges.iter().map(|range| range.replicas.len()).sum();
+
+        let copies = on_leaving as f64 * self.kept * self.times + all as f64 * (self.evened + self.added);
+        let rounds =
+            plan.steps.iter().filter(|step| matches!(step, Step::AwaitEmpty { .. } | Step::AwaitBalance));
+        ratio(copies, ranges.len() as f64).min(rounds.count().max(1) as f64)
+    }
+
     /// Estimates the replicas that each step of a plan moves. Nothing moves in a single-replica cluster.
     pub(super) fn estimate(obs: &Observation, plan: &Plan, holdings: &Holdings) -> Fact<Self> {
         if obs.start_mode().known() == Some(&StartMode::SingleReplica) {

@@ -58,8 +58,8 @@ pub struct Forecast {
     /// The duration at four times the rate, if the steps take over ten minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub faster: Option<Faster>,
-    /// The time for which the operation compares the rows of time-series replicas before its first step. `None`
-    /// if that takes at most seconds.
+    /// The time for which the operation compares the rows of time-series replicas: all before its first step, and
+    /// those of each range again that gets a new replica. `None` if that takes at most seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<SignedDuration>,
 }
@@ -98,7 +98,8 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let requested_rate = plan.request.operation.extra_options().rate;
     let (duration, basis) = duration_at(requested_rate);
 
-    let comparison = plan.time_to_compare_rows();
+    let recounted = moves.known().map_or(0.0, |moves| moves.share_to_recount(observation, plan));
+    let comparison = plan.time_to_compare_rows().map(|all| all.mul_f64(1.0 + recounted));
     let with_comparison = |steps: SignedDuration| steps.saturating_add(comparison.unwrap_or_default());
 
     // For a long plan, also estimate what four times the snapshot rate would save.
@@ -181,11 +182,7 @@ impl Forecast {
                 let or_less = if self.is_upper_bound { " or less" } else { "" };
                 write!(f, "takes {}{or_less}, based on {}", about(*duration), self.basis)?;
                 if let Some(comparison) = self.comparison {
-                    write!(
-                        f,
-                        "; {} of that is for comparing rows, before any data moves",
-                        about(comparison)
-                    )?;
+                    write!(f, "; {} of that is for comparing rows", about(comparison))?;
                 }
                 writeln!(f)?;
 

@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::Retreats;
 use super::StreamGap;
 use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, SHORT_REPLICA, StopReason};
+use crate::comparison::{CRASH_CHECK, Crash, GoodCounts};
 use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
-use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD};
+use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD, TS_REBALANCE};
 use crate::request::{Certificates, Goal, STREAMS_RISK};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId};
 use crate::warning::Warning;
@@ -127,6 +128,9 @@ pub struct Ledger {
     pub(crate) retreats: Retreats,
     /// The latest warning about each node that a comparison has found short.
     pub(super) short_replicas: Vec<Warning>,
+    pub(crate) counts: GoodCounts,
+    /// The members that a count has crashed. Nothing is counted until a person allows it.
+    pub crashes: Vec<Crash>,
     /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
     #[doc(hidden)]
     pub is_outdated: bool,
@@ -183,6 +187,8 @@ impl Ledger {
             has_unanswered_recommission: false,
             retreats: Retreats::default(),
             short_replicas: Vec::new(),
+            counts: GoodCounts::default(),
+            crashes: Vec::new(),
             is_outdated: false,
         }
     }
@@ -232,6 +238,8 @@ impl Ledger {
             }
             Record::SettingFound { name, stored } => self.found = Some((name.clone(), stored.clone())),
             Record::SuspensionDue => self.suspension_due = true,
+            Record::RowsEqual { batch } => self.counts.add(batch),
+            Record::CountCrashed { crash } => self.crashes.push(crash.clone()),
             Record::Intent { step, act } => {
                 self.ensure_current_step(*step)?;
                 if !self.admitted {
@@ -264,7 +272,7 @@ impl Ledger {
                 self.yielded_to.extend(to);
             }
             Record::Streams { gaps } => self.stream_gaps.clone_from(gaps),
-            Record::Accepted { checks } => self.goal = self.goal.accepting(checks),
+            Record::Accepted { checks } => self.accept(checks),
             Record::StreamsIgnored => self.goal = self.goal.accepting([STREAMS_RISK]),
             Record::Suspending { since } => {
                 self.suspended.get_or_insert(*since);
@@ -454,14 +462,18 @@ impl Ledger {
             .collect()
     }
 
-    /// Returns `true` if a pause has changed the setting, or the plan has a step that restores it.
+    /// Returns `true` unless the plan sets the setting, and has no step that restores it.
     fn is_changed_temporarily(&self, setting: &str) -> bool {
-        self.switched_off.contains(setting)
-            || self
-                .plan
-                .steps
-                .iter()
-                .any(|step| matches!(step, Step::RestoreSetting { name } if name == setting))
+        self.switched_off.contains(setting) || !keeps_changed(&self.plan.steps, setting)
+    }
+
+    /// Returns `true` if time-series balancing is off until all ranges have a good count, and not for the plan or
+    /// for a pause.
+    pub(crate) fn holds_balancing_for_rows(&self) -> bool {
+        let steps_done = self.plan.steps.get(..self.cursor).unwrap_or_default();
+        self.restorable().contains_key(TS_REBALANCE)
+            && !self.switched_off.contains(TS_REBALANCE)
+            && !keeps_changed(steps_done, TS_REBALANCE)
     }
 
     fn ensure_current_step(&self, step: usize) -> Result<(), OutOfOrder> {
@@ -476,6 +488,15 @@ impl Ledger {
         self.adopted =
             self.plan.change.remove.iter().copied().filter(|node| self.plan.adopts(*node)).collect();
         self.marked.extend(&self.adopted);
+    }
+
+    fn accept(&mut self, checks: &BTreeSet<String>) {
+        self.goal = self.goal.accepting(checks);
+
+        // A person allows the next count of the members that have crashed so far, and of no later one.
+        if checks.contains(CRASH_CHECK) {
+            self.crashes.clear();
+        }
     }
 
     /// Notes that a stopped or interrupted operation runs again.
@@ -696,14 +717,11 @@ impl Ledger {
             | Act::WriteStartMode { .. }
             | Act::Enable { .. }
             | Act::Confirm { .. }
+            | Act::Recopy { .. }
             | Act::Drain { .. } => {}
         }
 
-        // `attempted` says that the current step has begun. The actions of a pause do not count. Nor does
-        // `server.time_until_store_dead`: a repair that replaces an older one may copy that change into its
-        // own journal.
-        let is_dead_time = matches!(act, Act::SetSetting { name, .. } if name == TIME_UNTIL_DEAD);
-        if self.suspended.is_none() && !is_dead_time {
+        if self.suspended.is_none() && begins_step(act) {
             self.attempted = true;
         }
 
@@ -711,5 +729,23 @@ impl Ledger {
             self.begun.push(act.clone());
         }
         self.pending = Some(act.clone());
+    }
+}
+
+/// Returns `true` if these steps set a setting, and do not restore it.
+fn keeps_changed(steps: &[Step], setting: &str) -> bool {
+    let sets = |step: &Step| matches!(step, Step::SetSetting { name, .. } if name == setting);
+    let restores = |step: &Step| matches!(step, Step::RestoreSetting { name } if name == setting);
+    steps.iter().any(sets) && !steps.iter().any(restores)
+}
+
+/// Returns `false` for the actions that can precede any step: those of a comparison of rows, and the change of
+/// `server.time_until_store_dead` that a repair takes over from an older one.
+fn begins_step(act: &Act) -> bool {
+    match act {
+        Act::SetSetting { name, .. } => name != TIME_UNTIL_DEAD && name != TS_REBALANCE,
+        Act::RestoreSetting { name, .. } => name != TS_REBALANCE,
+        Act::Recopy { .. } => false,
+        _ => true,
     }
 }

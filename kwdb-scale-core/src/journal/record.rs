@@ -7,11 +7,12 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::StreamGap;
+use crate::comparison::{Crash, EqualRanges};
 use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{OldDirectory, Plan};
 use crate::request::Certificates;
-use crate::topology::{Address, HostName, NodeId, StartMode};
+use crate::topology::{Address, HostName, NodeId, RangeId, StartMode, StoreId};
 use crate::util::name::write_json_name;
 use crate::util::port_error::PortErrorKind;
 
@@ -120,6 +121,16 @@ pub enum Act {
         /// The action.
         action: InstallAction,
     },
+    /// Take away a time-series replica that has arrived short, so that a complete one is copied in its place.
+    Recopy {
+        /// The range.
+        range: RangeId,
+        /// The node of the short replica.
+        from: NodeId,
+        /// The store that gets the new copy. If it has a replica already, the short one is only dropped, and KWDB
+        /// chooses the store.
+        to: StoreId,
+    },
 }
 
 impl Act {
@@ -130,7 +141,11 @@ impl Act {
 
     /// Returns `true` if the action may rest only on fresh answers of enough witnesses.
     pub(crate) fn needs_witnesses(&self) -> bool {
-        self.marks() || matches!(self, Self::Drain { .. } | Self::Stop { .. } | Self::ClearData { .. })
+        self.marks()
+            || matches!(
+                self,
+                Self::Drain { .. } | Self::Stop { .. } | Self::ClearData { .. } | Self::Recopy { .. }
+            )
     }
 }
 
@@ -230,6 +245,10 @@ pub enum StopReason {
     Shutdown,
     /// A port panicked.
     Panicked,
+    /// A time-series replica lacks rows, and the operation cannot cure that. Resume it after a rewrite.
+    ShortReplica,
+    /// A member went down while its rows were counted. No run counts again until a resume accepts `count-crashed`.
+    CountCrashed,
 }
 
 impl StopReason {
@@ -432,6 +451,16 @@ pub enum Record {
         name: String,
         /// The exact value, or `None` if the setting has no row and follows the default.
         stored: Option<String>,
+    },
+    /// The replicas of some time-series ranges were counted, and were equal.
+    RowsEqual {
+        /// The ranges, with the facts that show how long their counts stay good.
+        batch: EqualRanges,
+    },
+    /// A member went down while its rows were counted.
+    CountCrashed {
+        /// The member, and what the cluster can do without it.
+        crash: Crash,
     },
 }
 

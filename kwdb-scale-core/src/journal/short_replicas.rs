@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::record::SHORT_REPLICA;
 use super::{Ledger, Record};
-use crate::comparison::{CHECK, Comparison, describe_loss};
+use crate::comparison::{CHECK, ShortReplica, describe_loss};
 use crate::plan::Step;
 use crate::request::{Redistribution, SHORT_REPLICAS_RISK};
 use crate::topology::{NodeId, format_node_ids};
@@ -22,18 +22,13 @@ impl Record {
 }
 
 impl Ledger {
-    /// Returns the journal records for a `comparison` of row counts: a warning for each node with a short
-    /// replica.
-    pub(crate) fn short_replica_records(&self, comparison: &Comparison) -> Vec<Record> {
-        // If the only node with short replicas is the one that leaves, they are replaced by complete copies,
-        // unless a new node can copy them first.
-        let only_short_node_leaves =
-            matches!(*self.plan.change.remove, [node] if comparison.short_nodes() == [node].into());
-        let is_cure = only_short_node_leaves && self.are_joins_safe();
+    /// Returns the journal records for `short` replicas: a warning for each of their nodes.
+    pub(crate) fn short_replica_records(&self, short: &[ShortReplica]) -> Vec<Record> {
+        let is_cure = self.is_cure_of(short);
 
         let mut records = Vec::new();
-        for node in comparison.short_nodes() {
-            let mut replicas = comparison.short.clone();
+        for node in BTreeSet::from_iter(short.iter().map(|replica| replica.node)) {
+            let mut replicas = short.to_vec();
             replicas.retain(|replica| replica.node == node);
 
             let loss = format!("a comparison has found that {}", describe_loss(&replicas));
@@ -44,6 +39,13 @@ impl Ledger {
             records.push(Record::SettingFound { name: SHORT_REPLICA.to_owned(), stored });
         }
         records
+    }
+
+    /// Returns `true` if the only node with such replicas is the one that leaves. They are then replaced by
+    /// complete copies, unless a new node can copy them first.
+    pub(crate) fn is_cure_of<'a>(&self, short: impl IntoIterator<Item = &'a ShortReplica>) -> bool {
+        let mut short = short.into_iter();
+        short.all(|replica| self.plan.change.remove == [replica.node]) && self.are_joins_safe()
     }
 
     /// Keeps a warning from its JSON in the journal, in place of any earlier one about the same node.
@@ -90,7 +92,7 @@ impl Ledger {
     }
 
     /// Returns `true` if the plan has passed beside short replicas, without being told to ignore them.
-    pub(crate) fn is_planned_cure(&self) -> bool {
+    fn is_planned_cure(&self) -> bool {
         !self.ignores_short_replicas() && self.plan.findings.iter().any(|finding| finding.check == CHECK)
     }
 

@@ -146,6 +146,9 @@ pub struct Node {
     pub upgrading: Fact<bool>,
     /// When the liveness record expires.
     pub expiration: Fact<Timestamp>,
+    /// The epoch of the liveness record, which rises when the node loses its liveness.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<i64>,
     /// Advertised RPC address, from gossip, or from the node's last status row if gossip no longer lists the
     /// node.
     pub address: Fact<Address>,
@@ -647,6 +650,7 @@ impl<'a> NodeSources<'a> {
             draining: Fact::from_option(liveness.draining, why_null("draining")),
             upgrading: Fact::from_option(liveness.upgrading, why_null("upgrading")),
             expiration: Fact::from_option(liveness.expiration, why_null("expiration")),
+            epoch: liveness.epoch,
             address: Fact::from_option(address, why_missing("address")),
             sql_address: Fact::from_option(
                 gossip_row.and_then(|d| d.sql_address.clone()),

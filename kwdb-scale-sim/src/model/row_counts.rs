@@ -21,8 +21,9 @@ const ROWS_WHILE_BEHIND: u64 = 880;
 
 impl Cluster {
     /// Empties each time-series replica of a node, as a power cut can. The node keeps its replicas and its
-    /// leases. It no longer reads [torn files](Self::tear_files).
+    /// leases, but begins a new liveness epoch. It no longer reads [torn files](Self::tear_files).
     pub fn lose_rows(&mut self, node: NodeId) {
+        self.begin_epoch(node);
         for store in self.stores.iter_mut().filter(|store| store.node == node) {
             store.has_torn_files = false;
         }
@@ -43,7 +44,16 @@ impl Cluster {
 
         range.lacking_rows.insert(*store);
         range.waiting_rows.remove(store);
+        self.begin_epoch(node);
         true
+    }
+
+    /// No node loses its power and keeps its liveness.
+    fn begin_epoch(&mut self, node: NodeId) {
+        if let Some(member) = self.member_mut(node) {
+            member.liveness.epoch += 1;
+            member.previous_liveness.epoch += 1;
+        }
     }
 
     /// Runs the `INSERT` of a rewrite through `gateway`. Each range is read from one replica, and if that has
@@ -123,9 +133,10 @@ impl Cluster {
         Ok(with_rows)
     }
 
-    /// Damages the time-series files of a node. It keeps running, but each count of its rows crashes it,
+    /// Damages the time-series files of a node, as a power cut can. It keeps running, but each count of its rows crashes it,
     /// and so does each copy of a time-series range that it sends.
     pub fn tear_files(&mut self, node: NodeId) {
+        self.begin_epoch(node);
         for store in self.stores.iter_mut().filter(|store| store.node == node) {
             store.has_torn_files = true;
         }

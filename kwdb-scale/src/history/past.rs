@@ -306,12 +306,12 @@ fn is_halt(record: &Record) -> bool {
     }
 }
 
-/// Returns `true` if a run has stopped right after it found short replicas. The journal has no reason for that,
-/// because older releases could not read it.
+/// Returns `true` if a run has stopped for short replicas. That of a paused operation or of an earlier release
+/// has another reason, and shows only in the record before it.
 fn is_stop_for_rows([previous, last]: &[JournalRecord; 2]) -> bool {
     let Record::Ended { end: End::Stopped(stopped) } = &last.record else { return false };
-    matches!(stopped.reason, StopReason::GateClosed | StopReason::Suspended)
-        && previous.record.reports_short_replica()
+    let may_be_for_rows = matches!(stopped.reason, StopReason::GateClosed | StopReason::Suspended);
+    stopped.reason == StopReason::ShortReplica || (may_be_for_rows && previous.record.reports_short_replica())
 }
 
 /// Returns the number of runs that have failed since the current step began. Short replicas are no failure of

@@ -232,7 +232,6 @@ impl Cluster {
             if let Some(hooks) = self.0.extras.hooks.clone() {
                 operation.set_hooks(Arc::new(hooks));
             }
-            operation.doubt_ranges(self.0.doubted.get());
             operation.set_caller(Arc::new(CheckInputs {
                 cluster: self.clone(),
                 runs_checks: !ledger.admitted,

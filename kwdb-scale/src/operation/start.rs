@@ -138,7 +138,6 @@ impl Cluster {
         if !counts_rows {
             operation.skip_row_counts();
         }
-        operation.doubt_ranges(self.0.doubted.get());
         operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),
             // The caller's checks have just run, before the lock was taken.

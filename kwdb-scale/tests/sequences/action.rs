@@ -72,6 +72,10 @@ pub(crate) enum Feature {
     SlowCounts(u64),
     /// A time-series range takes this many seconds to copy, although it is small.
     SlowCopies(u64),
+    /// Half of the time-series copies arrive short if their range's lease has just moved.
+    ShortCopies,
+    /// Each store has the id of its node, without which KWDB drops no replica on request.
+    UsualStoreIds,
     /// There are so many ranges that KWDB's scanner takes minutes to empty a node.
     ManyRanges,
     /// The nodes run V3.1.0, whose time-series ranges must not be requested.

@@ -79,6 +79,9 @@ impl Generator {
         if age.one_in(3) {
             features.push(Feature::SlowCopies(age.one_of([5, 20, 45])));
         }
+
+        let mut copies = Random::new(self.seed.rotate_left(56) ^ 7);
+        features.extend(copies.subset(&[(Feature::ShortCopies, 50), (Feature::UsualStoreIds, 50)]));
         Setup { seed: self.seed, members, features }
     }
 

@@ -18,6 +18,7 @@ impl Probe {
         self.judge_controller(&id.journal, entry);
         self.track(id, entry);
         self.check_rows_after_resume(entry);
+        self.check_copies(entry);
 
         if matches!(
             entry,

@@ -30,6 +30,8 @@
 //!     (`endings.rs`).
 //! 19. After all nodes have stopped, the report starts each member, and no node that was given up (`outage.rs`).
 //! 20. A rewrite restores its setting, and calls no table equal while a replica is short (`rewrites.rs`).
+//! 21. Unless that risk was accepted, no operation but a repair succeeds beside a short replica that it could have
+//!     counted, or takes the last complete replica of a range (`copies.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -53,6 +55,7 @@
 mod action;
 mod calls;
 mod controller;
+mod copies;
 mod endings;
 mod excuses;
 mod faults;

@@ -46,6 +46,7 @@ outcomes![
     NewNodeRestarted,
     ShortReplicaReported,
     RowsRewritten,
+    ShortCopyCured,
 ];
 
 /// Returns how often each outcome was reached, including those that never were.

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use crate::action::{Flag, Moment, Operator, Setup};
 use crate::calls::FailingCalls;
 use crate::controller::rules::Rules;
+use crate::copies::Copies;
 use crate::excuses::Excuses;
 use crate::network::Network;
 use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
@@ -98,6 +99,7 @@ pub(crate) struct Record {
     pub(crate) timing: Timing,
     /// The last time at which a node lost rows.
     pub(crate) rows_lost_at: Option<Timestamp>,
+    pub(crate) copies: Copies,
     /// The time of a resume that has neither marked nor started a node yet.
     pub(crate) resumed_at: Option<Timestamp>,
     pub(crate) outcomes: Vec<Outcome>,

@@ -26,6 +26,7 @@ pub(crate) fn all() -> Vec<Case> {
         rows_are_lost_before_and_during_changes,
         rows_are_lost_between_two_joins,
         job_and_reboot_fall_into_comparisons,
+        copies_arrive_short_in_every_round,
         recommission_fails_during_a_shutdown,
         member_returns_after_a_failed_recommission,
     ]
@@ -234,6 +235,19 @@ fn job_and_reboot_fall_into_comparisons() -> Sequence {
             Plan(Add(vec![Host(5)]), vec![]),
             Start(Interrupted(AfterSeconds(8), By(IsShutDown(NodeId(2))))),
         ],
+    }
+}
+
+fn copies_arrive_short_in_every_round() -> Sequence {
+    let mut actions = Vec::new();
+    for (old, new) in [([1, 2], [4, 5]), ([3, 4], [6, 7]), ([5, 6], [8, 9])] {
+        let goal = Replace(old.map(NodeId).into(), new.map(Host).into());
+        actions.extend([Turn(Alice), Plan(goal, vec![OneByOne]), Start(Undisturbed), Wait(120)]);
+    }
+
+    Sequence {
+        setup: Setup { seed: 0, members: 3, features: vec![TimeSeries, ShortCopies, UsualStoreIds] },
+        actions,
     }
 }
 

@@ -7,7 +7,7 @@ use jiff::SignedDuration;
 use kwdb_scale::core::journal::{Act, Record};
 use kwdb_scale::{End, NodeId, WarningKind};
 
-use crate::action::Flag;
+use crate::action::{Feature, Flag};
 use crate::outcomes::Outcome;
 use crate::probe::{Probe, Tracked};
 
@@ -22,6 +22,7 @@ const COUNTS_IN_A_PASS: u32 = 30;
 impl Probe {
     pub(crate) fn lose_rows(&self, node: NodeId) {
         self.world.cluster().lose_rows(node);
+        self.record().copies.forget_run();
         self.record().rows_lost_at = Some(self.world.now());
     }
 
@@ -72,7 +73,7 @@ impl Probe {
         if has_warned {
             self.record().outcomes.push(Outcome::ShortReplicaReported);
         }
-        if has_warned && self.record().rows_lost_at.is_none() {
+        if has_warned && self.record().rows_lost_at.is_none() && !self.setup.has(Feature::ShortCopies) {
             self.fail("17: a whole replica was reported as short".to_owned());
         }
 

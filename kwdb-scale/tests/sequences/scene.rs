@@ -184,6 +184,9 @@ fn start_cluster(setup: &Setup) -> World {
     if setup.has(Feature::SlowScanner) {
         config.timings.scan_idle = Duration::from_secs(6);
     }
+    if setup.has(Feature::UsualStoreIds) {
+        config.first_store_id = 1;
+    }
 
     let world = World::new(config);
     let hosts = (1..=setup.members).map(|number| numbered_host(setup, number));
@@ -195,6 +198,9 @@ fn start_cluster(setup: &Setup) -> World {
     }
 
     world.advance(Duration::from_secs(900));
+    if setup.has(Feature::ShortCopies) {
+        world.cluster().set_short_copy_chance(0.5);
+    }
     if setup.has(Feature::BalancingOff) {
         // With a much higher value, a new node would lack no range that we could request.
         world.cluster().set_setting(REBALANCE_THRESHOLD, "0.3").unwrap();

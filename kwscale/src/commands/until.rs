@@ -37,7 +37,7 @@ pub(crate) fn warn_if_before_comparison(ui: &Ui, plan: &Plan, args: RunArgs) {
     {
         ui.say(format_args!(
             "warning: the rows of all time-series ranges are compared first, which takes {}, so --until may come \
-             before any data moves; the comparison starts over after a pause, so name a later time",
+             before any data moves; a resume goes on with the comparison",
             about(time)
         ));
     }

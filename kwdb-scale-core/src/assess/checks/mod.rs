@@ -54,7 +54,7 @@ pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub use localities::survives_loss_of_a_zone;
 pub(crate) use rate::time_budget;
-pub(crate) use replica_rows::{advise_rewrite, copies_series};
+pub(crate) use replica_rows::{advise_longer_counts, advise_rewrite, copies_series};
 pub(super) use series_disks::separate_disk_bytes;
 pub(crate) use service::enables_unit;
 pub(crate) use settings::{balances_series, switches_rebalance_off, switches_repair_on};
@@ -147,9 +147,9 @@ pub(crate) enum When {
     Round,
     /// KWDB was installed on a host, and its node has not been started yet.
     Installed,
-    /// An operation is about to mark nodes, after a resume or a change of the members.
+    /// An operation is about to mark nodes, in a later round, after a resume, or after a change of the members.
     Mark,
-    /// An operation is about to start a node or to end a pause, after an interruption.
+    /// An operation is about to end a pause, or to start a node in a later round or after an interruption.
     Copy,
     /// The status of the cluster is read, without a request.
     Status,

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use super::{Problem, balances_series, truncated_list};
 use crate::assess::{Change, Context, Remedy};
 use crate::comparison::{
-    Comparison, Effort, NoRewrite, ShortReplica, describe_failures, describe_loss, describe_suspicion,
-    list_tables, may_cache_ranges, name_tables, rule_that_keeps_duplicates, series_ranges,
+    Comparison, Effort, FailedCount, NoRewrite, ShortReplica, describe_failures, describe_loss,
+    describe_suspicion, list_tables, may_cache_ranges, name_tables, rule_that_keeps_duplicates,
+    series_ranges,
 };
 use crate::fact::Fact;
 use crate::health::range_health;
@@ -130,13 +131,17 @@ pub(super) fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn find_failed_counts(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison().filter(|rows| !rows.failed.is_empty()) else { return Vec::new() };
 
-    let tables = list_tables(rows.failed.iter().map(|count| count.table.as_str()));
-    let cure = format!(
-        "if the counts time out, raise statement_timeout and deadline under [sql], such as to \"2m\" and \"3m\", \
-         until status --rows can count {tables}"
-    );
+    let cure = advise_longer_counts(&rows.failed);
     let evidence = truncated_list(&rows.failed, cx.policy.list_ranges);
     vec![Problem::new(describe_failures(&rows.failed)).evidence(evidence).cure(cure)]
+}
+
+pub(crate) fn advise_longer_counts(failed: &[FailedCount]) -> String {
+    let tables = list_tables(failed.iter().map(|count| count.table.as_str()));
+    format!(
+        "if the counts time out, raise statement_timeout and deadline under [sql], such as to \"2m\" and \"3m\", \
+         until status --rows can count {tables}"
+    )
 }
 
 pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {

@@ -282,7 +282,7 @@ impl Driver {
     /// that for each report, and at the end of the budget.
     async fn compare(&mut self, order: &CompareOrder, budget_ends: Timestamp) -> ControlFlow<Advance> {
         let running = self.comparison.get_or_insert_with(|| RunningComparison::start(&self.ports, order));
-        let is_long = order.effort.may_take_long();
+        let is_long = order.effort.is_proof();
         let slice_ends = is_long.then(|| running.next_report().min(budget_ends));
         let wake_at = [order.pause_at, slice_ends].into_iter().flatten().min();
 
@@ -302,6 +302,9 @@ impl Driver {
             };
 
         let now = self.ports.clock.now();
+        for batch in running.take_batches() {
+            self.machine.handle(now, Input::Counted(batch));
+        }
         if let Some(comparison) = finished {
             self.comparison = None;
             if is_long && let Some(caller) = &self.caller {

@@ -22,7 +22,7 @@ use crate::observation::Observation;
 use crate::plan::{Plan, Step, Violation, check};
 use crate::ports::{HookRunner, LockGuard, PortError, Ports};
 use crate::request::NodeRef;
-use crate::topology::{HostName, RangeId};
+use crate::topology::HostName;
 
 /// Plan rules that [`Operation::begin`] does not enforce, because programs may adjust a plan's policy, which
 /// invalidates its id.
@@ -229,12 +229,6 @@ impl Operation {
     #[doc(hidden)]
     pub fn set_caller(&mut self, caller: Arc<dyn Caller>) {
         self.driver.caller = Some(caller);
-    }
-
-    /// Names the ranges that have refused an earlier change. They are counted before a comparison of all begins.
-    #[doc(hidden)]
-    pub fn doubt_ranges(&mut self, ranges: Vec<RangeId>) {
-        self.driver.machine.doubt_ranges(ranges);
     }
 
     /// Sets the runner for the plan's hooks. Without one, every hook fails.

@@ -468,6 +468,11 @@ async fn call_port(ports: &Ports, ledger: &Ledger, order: &Order) -> Result<ActR
             ports.control.recommission(via, nodes, deadline).await?;
             Ok(ActResult::Done("recommissioned".into()))
         }
+        Act::Recopy { range, from, to } => {
+            // KWDB takes the id of the receiving node for that of its store (`RelocateRange`, planner.go).
+            ports.settings.relocate(&via.sql_address, *range, *from, NodeId(to.0), deadline).await?;
+            Ok(ActResult::Done("relocated".into()))
+        }
         Act::Drain { .. } => {
             ports.lifecycle.drain(stop_target(order)?).await?;
             Ok(ActResult::Done("drained".into()))

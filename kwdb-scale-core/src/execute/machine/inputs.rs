@@ -10,7 +10,7 @@ use super::{HookState, Machine, Turn, outage, sight};
 use crate::execute::event::{Looked, Progress};
 use crate::execute::members::late_calls::Call;
 use crate::execute::state::Stage;
-use crate::journal::{Act, ActResult, Cancel, StopReason, Stopped};
+use crate::journal::{Act, ActResult, Cancel, Record, StopReason, Stopped};
 
 impl Machine {
     pub(in crate::execute) fn handle(&mut self, at: Timestamp, input: Input) {
@@ -32,6 +32,7 @@ impl Machine {
                 self.state.checked = Some(checked);
             }
             Input::Acted(result) => self.accept_outcome(result),
+            Input::Counted(batch) => self.record(Record::RowsEqual { batch }),
             Input::Compared(comparison) => self.transition(at).finish_comparison(comparison),
             Input::Unanswered(members) => self.state.late_calls.expect(Call::Recommission, members),
             Input::Advanced(error) => {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::assess::Assessment;
-use crate::comparison::{Comparison, Effort};
+use crate::comparison::{Comparison, Effort, EqualRanges, GoodCounts};
 use crate::execute::event::{Look, Looked, Order, Progress};
 use crate::hook::Hook;
 use crate::journal::{ActResult, Cancel, End, Record};
 use crate::observation::Observation;
 use crate::ports::PortError;
-use crate::topology::{Address, NodeId, RangeId};
+use crate::topology::{Address, NodeId};
 
 /// Something that the driver reports.
 #[derive(Debug)]
@@ -19,6 +19,8 @@ pub(in crate::execute) enum Input {
     Looked(Looked),
     /// The results of a poll, with the inputs and the findings of its checks.
     Checked(Looked, Box<(Observation, Assessment)>),
+    /// A comparison that is under way has found these ranges equal.
+    Counted(EqualRanges),
     Compared(Comparison),
     Acted(ActResult),
     /// A sleep has ended.
@@ -94,7 +96,7 @@ pub(in crate::execute) struct CompareOrder {
     /// The number of time-series ranges in the last list.
     pub ranges: usize,
     pub earlier: Option<Arc<Comparison>>,
-    pub doubted: Vec<RangeId>,
+    pub counts: GoodCounts,
     pub pause_at: Option<Timestamp>,
 }
 

@@ -140,10 +140,6 @@ impl Machine {
         }
     }
 
-    pub(super) fn doubt_ranges(&mut self, ranges: Vec<RangeId>) {
-        self.state.comparisons.doubt(ranges);
-    }
-
     pub(super) fn accept(&mut self, checks: BTreeSet<String>) {
         self.record(Record::Accepted { checks });
     }
@@ -212,6 +208,7 @@ impl Machine {
             Stage::Suspend => "pause",
             Stage::Continue => "continue",
             Stage::Recheck => "recheck",
+            Stage::Rows(_) => "rows",
         };
         (self.state.ledger.cursor + 1, name)
     }

@@ -209,8 +209,8 @@ impl Machine {
         state.comparisons.note_running(at);
 
         // A comparison that may take hours does not count against the time limit of its stage.
-        let effort = state.effort_of_comparison();
-        if effort.may_take_long() {
+        let effort = state.comparisons.wanted()?;
+        if effort.is_proof() {
             state.timers.restart(at);
         }
 
@@ -219,7 +219,7 @@ impl Machine {
             effort,
             ranges: state.comparisons.series_ranges(),
             earlier: state.comparisons.latest(),
-            doubted: state.comparisons.doubted_for(effort),
+            counts: state.ledger.counts.clone(),
             pause_at: state.ending.pause_time(),
         }))
     }

@@ -12,7 +12,7 @@ use super::io::{Output, Sleep};
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
-use crate::comparison::{Comparison, Crash};
+use crate::comparison::{Comparison, Crash, Effort};
 use crate::execute::event::{Look, Looked, Order, Progress, WaitReason};
 use crate::execute::members::late_calls::Call;
 use crate::execute::members::roll_call;
@@ -20,16 +20,18 @@ use crate::execute::report::summary;
 use crate::execute::report::text::describe_action;
 use crate::execute::report::warnings;
 use crate::execute::state::ending::{Course, Halt};
-use crate::execute::state::{Occasion, Rest, Stage, State};
+use crate::execute::state::{Rest, Stage, State};
 use crate::execute::steps;
 use crate::execute::steps::hook;
 use crate::execute::steps::marks::guarding;
+use crate::execute::steps::stages::rows;
 use crate::execute::steps::vocabulary::names::name;
 use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::waits::limits;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
+use crate::plan::Step;
 use crate::ports::{PortError, PortErrorKind};
 use crate::rows::Query;
 use crate::topology::NodeId;
@@ -337,6 +339,7 @@ impl Transition<'_> {
         let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
             .or_else(|| steps::waits::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
+        let verdict = rows::count_arrivals(&mut ctx, verdict);
         // If the verdict would leave marked nodes without the guard, as a stop after a failed mark does, this
         // may replace it with their recommission.
         let verdict = exit::clear_the_way(&mut ctx, verdict);
@@ -386,10 +389,11 @@ impl Transition<'_> {
             Verdict::Act(Act::Mark { nodes }) if steps::stages::recheck::is_due(self.state, obs, &nodes) => {
                 self.begin(Stage::Recheck)
             }
-            Verdict::Act(Act::Start { .. }) if steps::stages::rows::must_be_compared(self.state) => {
+            Verdict::Act(Act::Start { .. }) if rows::is_due_before_move(self.state, obs) => {
                 self.begin(Stage::Recheck)
             }
             Verdict::Act(act) => self.queue_action(act),
+            Verdict::Compare(occasion) => self.begin(Stage::Rows(occasion)),
             Verdict::StartHook(hook, node) => self.queue_hook(hook, node),
             Verdict::AwaitHook => self.await_hook(),
             Verdict::Yield(to) => self.begin_undo(Record::Yielded { to }),
@@ -506,8 +510,10 @@ impl Transition<'_> {
             // Marking the node again after this recommission needs fresh checks.
             Act::Recommission { .. } => {
                 state.clearance.expire_recheck();
-                state.comparisons.note_recommission();
+                state.comparisons.outdate_proof();
             }
+            Act::Mark { .. } | Act::Start { .. } => state.comparisons.note_data_may_move(),
+            Act::Recopy { range, .. } => state.comparisons.note_recopy(*range),
             _ => {}
         }
         Some(order)
@@ -593,46 +599,46 @@ impl Transition<'_> {
         }
     }
 
-    /// Records the result of comparing the rows of time-series replicas. A short replica is one that lacks
-    /// rows.
+    /// Journals what a comparison has found. A copy that has arrived short is journalled only if its cure fails.
     pub(super) fn finish_comparison(&mut self, comparison: Comparison) {
-        for record in self.state.ledger.short_replica_records(&comparison) {
+        let Some(effort) = self.state.comparisons.wanted() else { return };
+        let has_cure = self.state.ledger.admitted && !self.state.ledger.ignores_short_replicas();
+        let short = if has_cure { comparison.short_in_doubt() } else { comparison.short.clone() };
+        for record in self.state.ledger.short_replica_records(&short) {
             self.record(record);
         }
-
-        let occasion = self.state.comparisons.wanted();
-        let effort = self.state.effort_of_comparison();
-        self.state.comparisons.finish(comparison.clone(), effort, self.at);
-        if effort.may_take_long() {
-            self.state.timers.restart(self.at);
+        for crash in &comparison.crashes {
+            self.record(Record::CountCrashed { crash: crash.clone() });
         }
 
         let text = comparison.to_string();
-        self.notify(if effort.is_proof() { Progress::Note { text } } else { Progress::Detail { text } });
-
-        // At the start the checks report short replicas, and at the end the result does.
-        if occasion == Some(Occasion::Midway) {
-            for warning in self.state.ledger.short_replica_warnings() {
-                self.warn(warning);
-            }
-        }
-        // The journal does not keep a suspicion, so no later line of the run would show it.
-        if occasion != Some(Occasion::Start)
-            && let Some(warning) = comparison.warning_of_suspicion()
-        {
-            self.warn(warning);
+        let is_first = self.state.comparisons.latest().is_none();
+        let is_news = effort.is_proof() && (is_first || !comparison.short.is_empty());
+        self.notify(if is_news { Progress::Note { text } } else { Progress::Detail { text } });
+        if effort != Effort::Midway {
+            self.state.timers.restart(self.at);
         }
 
-        self.warn_without_note(comparison.warning_of_gaps(effort));
-
-        let crash_warnings = comparison.crashes.iter().map(Crash::warning);
-        match steps::stages::rows::stop_if_cut_short(self.state, &comparison, effort) {
-            // No poll comes first, because it may find no quorum, and blame the network.
-            Some(stopped) if matches!(occasion, Some(Occasion::Start | Occasion::Copy)) => {
-                self.warn_without_note(crash_warnings);
-                self.stop(stopped);
+        let mut warnings = Vec::from_iter(comparison.crashes.iter().map(Crash::warning));
+        warnings.extend(comparison.warning_of_suspicion());
+        warnings.extend(comparison.warning_of_gaps(effort));
+        // After any other comparison, a stop or the result tells them.
+        if effort == Effort::Midway {
+            if !short.is_empty() {
+                warnings.extend(self.state.ledger.short_replica_warnings());
             }
-            _ => crash_warnings.for_each(|warning| self.warn(warning)),
+            warnings.into_iter().for_each(|warning| self.warn(warning));
+        } else {
+            self.warn_without_note(warnings);
+        }
+
+        let has_crashed = !comparison.crashes.is_empty();
+        self.state.comparisons.finish(comparison, self.at);
+
+        // No poll comes first, because it may find no quorum, and blame the network.
+        let must_stop = has_crashed && effort != Effort::Midway && !self.state.is_repair();
+        if must_stop && let Some(stopped) = rows::stops::for_crashes(self.state, None) {
+            self.stop(stopped);
         }
     }
 
@@ -640,7 +646,9 @@ impl Transition<'_> {
     /// time-series rows, and those warnings.
     fn report_rows(&mut self) -> Vec<String> {
         let warnings = self.state.ledger.short_replica_warnings();
-        let mut lines = Vec::from_iter(self.state.comparisons.result(Occasion::End).map(ToString::to_string));
+        let is_past_last_step = self.state.current_step().is_none();
+        let last = self.state.comparisons.latest().filter(|_| is_past_last_step);
+        let mut lines = Vec::from_iter(last.map(|comparison| comparison.to_string()));
         lines.extend(warnings.iter().map(ToString::to_string));
 
         self.warn_without_note(warnings);
@@ -662,20 +670,28 @@ impl Transition<'_> {
             Stage::Step => {
                 let step = self.state.ledger.cursor;
                 self.state.clearance.expire_recheck();
+                if matches!(self.state.current_step(), Some(Step::AwaitEmpty { .. })) {
+                    self.state.clearance.note_gap();
+                }
                 self.record(Record::StepDone { step, note: note.clone() });
                 self.notify(Progress::StepDone { step: step + 1, note });
             }
             Stage::Recheck => return self.finish_recheck(note),
+            Stage::Rows(occasion) => return self.return_to(Stage::after_rows(&self.state.ledger, occasion)),
             Stage::Undo => return self.finish_undo(note),
         }
         self.begin(Stage::Step);
     }
 
-    /// Returns to the step that the checks have interrupted, without announcing it again.
     fn finish_recheck(&mut self, note: String) {
         self.state.clearance.finish_recheck();
         self.notify(Progress::Detail { text: note });
-        self.state.enter(Stage::Step, self.at);
+        self.return_to(Stage::Step);
+    }
+
+    /// Enters a stage that was interrupted, without announcing its step again.
+    fn return_to(&mut self, stage: Stage) {
+        self.state.enter(stage, self.at);
         self.poll();
     }
 

@@ -21,6 +21,8 @@ const POLLS_PER_CHECK: i32 = 3;
 pub(super) fn time_limit(state: &State) -> SignedDuration {
     let mut limit = match state.stage {
         Stage::Step => limits::deadline(state),
+        // Each of its waits has a limit of its own.
+        Stage::Rows(_) => state.policy().empty_deadline,
         // The other stages have no deadline of their own in the policy, and borrow this one.
         _ => state.policy().join_deadline,
     };
@@ -73,7 +75,9 @@ fn usual_interval(state: &State) -> SignedDuration {
         // The guard must notice a failed member quickly, so it gets the short interval too.
         _ if state.stage == Stage::Step && state.is_guarding() => poll.min(NEAR_THE_END),
         // Each of these polls inspects the hosts, and a finished comparison may wait for hours.
-        _ if state.comparisons.hold().is_some() => {
+        Work::Preflight { .. } | Work::Recheck { .. } | Work::Continue { .. }
+            if state.comparisons.hold().is_some() =>
+        {
             poll.saturating_mul(POLLS_PER_CHECK).max(scan_pause(state))
         }
         Work::Empty(_) if state.guard.is_recommissioned() => poll.max(scan_pause(state)),

@@ -81,6 +81,9 @@ pub(in crate::execute) fn describe_action(act: &Act) -> String {
         Act::MarkGone { nodes } => format!("mark {}, to be removed as dead", format_node_ids(nodes)),
         Act::Confirm { nodes } => format!("count the replicas on {} again", format_node_ids(nodes)),
         Act::Recommission { nodes } => format!("recommission {}", format_node_ids(nodes)),
+        Act::Recopy { range, from, .. } => {
+            format!("have the short replica of {range} on {from} copied again")
+        }
         Act::Drain { node } => format!("drain node {}", node.0),
         Act::Stop { node } => format!("stop node {}", node.0),
     }

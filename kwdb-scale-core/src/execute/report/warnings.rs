@@ -1,5 +1,6 @@
 //! The warnings that outlast a step.
 
+use crate::comparison::Crash;
 use crate::execute::state::State;
 use crate::execute::steps::enable;
 use crate::execute::steps::hook;
@@ -8,7 +9,7 @@ use crate::warning::{Warning, WarningKind};
 
 impl Ledger {
     /// Returns the warnings that the journal preserves: failed hooks, units that are not enabled, streams
-    /// that may lack rows, and short replicas.
+    /// that may lack rows, short replicas, and members that a count has crashed.
     pub fn warnings(&self) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(hook::failures(self));
         warnings.extend(self.not_enabled.iter().map(|host| enable::warning(self, host)));
@@ -17,6 +18,7 @@ impl Ledger {
             warnings.extend(stream_gaps(self));
             warnings.extend(self.short_replica_warnings());
         }
+        warnings.extend(self.crashes.iter().map(Crash::warning));
         warnings
     }
 }

@@ -8,7 +8,7 @@ use crate::topology::NodeId;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Clearance {
-    /// Others may have changed the cluster since the preflight, so each mark needs checks of its own.
+    /// The cluster may have changed since the preflight, so each mark needs checks of its own.
     has_gap: bool,
     is_rechecked: bool,
     /// The members with which the checks have last passed in this run, and those that it has added since.
@@ -17,7 +17,8 @@ pub(in crate::execute) struct Clearance {
 }
 
 impl Clearance {
-    /// Notes that the operation was stopped, or has lost its lease for a while.
+    /// Notes that the operation was stopped, has lost its lease for a while, or has spent a round that may have
+    /// lasted for days.
     pub(in crate::execute) fn note_gap(&mut self) {
         self.has_gap = true;
         self.is_rechecked = false;
@@ -43,7 +44,7 @@ impl Clearance {
     }
 
     /// Returns `true` if the checks must run again before a mark: the members have changed since they passed,
-    /// or the operation was interrupted.
+    /// or there was a gap.
     pub(in crate::execute) fn is_recheck_due(&self, members: &BTreeSet<NodeId>) -> bool {
         self.members.as_ref().is_some_and(|checked| checked != members)
             || (self.has_gap && !self.is_rechecked)

@@ -1,13 +1,12 @@
-//! Remembers when a run compares the rows of time-series replicas. It does so once for each occasion.
+//! What a run knows of its comparisons of time-series rows. The counts themselves are in the ledger.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 
 use crate::comparison::{Comparison, Effort, series_ranges};
 use crate::fact::Fact;
-use crate::journal::Ledger;
 use crate::observation::Observation;
 use crate::observation::gone::has_fallen;
 use crate::plan::Step;
@@ -15,16 +14,16 @@ use crate::topology::{NodeClass, NodeId, RangeId};
 use crate::util::time::later;
 
 const SHORTEST_HOLD: SignedDuration = SignedDuration::from_mins(5);
+const MIDWAY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
+/// What waits for the rows to be compared.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::execute) enum Occasion {
-    /// The other checks of the preflight have passed. A short replica can still refuse the change.
-    Start,
-    /// The operation is resumed, or has taken a decommission over.
+    /// Data is about to move.
+    Move,
+    /// A node is being emptied, and a replica that has arrived meanwhile is short.
     Midway,
-    /// The operation is about to copy again, after a resume or a recommission. A short replica stops it.
-    Copy,
-    /// The end state is verified.
+    /// The operation is about to succeed.
     End,
 }
 
@@ -32,93 +31,69 @@ pub(in crate::execute) enum Occasion {
 pub(in crate::execute) struct Comparisons {
     /// The number of time-series ranges in the last list. `None` before the first list.
     series_ranges: Option<usize>,
-    /// Nothing has been copied for a while, so the next mark or join needs a comparison of its own.
-    is_outdated: bool,
-    /// The change copies no time-series range, or a person wants its repair without a count.
-    is_needless: bool,
-    wanted: Option<Occasion>,
-    running_since: Option<Timestamp>,
+    /// The fewest replicas of those that have several.
+    fewest_replicas: Option<usize>,
     /// The start time of each healthy member's process, at the last poll.
     processes: BTreeMap<NodeId, Timestamp>,
-    last: Option<Finished>,
-    /// The ranges that have refused an earlier change. They may refuse this one without a long comparison.
-    doubted: Vec<RangeId>,
-    /// A comparison during which a member went down. It stands for all later ones, which could crash that
-    /// member again.
-    fatal: Option<Finished>,
-}
+    /// The change copies no time-series range, or it is a repair that counts no more.
+    is_needless: bool,
 
-#[derive(Clone, Debug, PartialEq)]
-struct Finished {
-    occasion: Occasion,
-    effort: Effort,
-    comparison: Arc<Comparison>,
+    wanted: Option<Effort>,
+    running_since: Option<Timestamp>,
+    last: Option<Arc<Comparison>>,
+    /// The effort of the last comparison, until that has been judged or is out of date.
+    unjudged: Option<Effort>,
+    /// The `processes` of the poll before the last comparison.
+    counted_processes: BTreeMap<NodeId, Timestamp>,
+    /// `None` means at once.
+    next_midway: Option<Timestamp>,
+
+    proof: Option<Proof>,
     hold: Option<Hold>,
+    /// How often each member has voided its counts since data was last allowed to move.
+    falls: BTreeMap<NodeId, u32>,
+    /// How often each range was copied again since the last proof.
+    recopies: BTreeMap<RangeId, u32>,
 }
 
-/// A proof that is finished, and waits for the other checks to pass. Waiting for as long as it took is never
-/// worse than making it again.
+/// A comparison that has found nothing against going on.
+#[derive(Clone, Debug, PartialEq)]
+struct Proof {
+    /// The index of the step that has waited for it.
+    step: usize,
+    /// `false` if some ranges must be counted again before data moves.
+    is_current: bool,
+    processes: BTreeMap<NodeId, Timestamp>,
+    absent: BTreeSet<NodeId>,
+}
+
+/// The time for which the other checks may refuse after a comparison. Waiting for as long as it took is never
+/// worse than making it again in another operation.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::execute) struct Hold {
     pub(in crate::execute) length: SignedDuration,
     since: Timestamp,
-    /// The start times of the processes that were counted.
-    processes: BTreeMap<NodeId, Timestamp>,
 }
 
 impl Hold {
     pub(in crate::execute) fn lasts_at(&self, at: Timestamp) -> bool {
         at < later(self.since, self.length)
     }
-
-    /// Returns a counted member that is down or has restarted.
-    pub(in crate::execute) fn find_fallen(&self, obs: &Observation) -> Option<NodeId> {
-        let mut counted =
-            self.processes.iter().filter_map(|(id, started)| Some((obs.nodes.get(id)?, started)));
-        let (node, _) = counted.find(|(node, started)| has_fallen(obs, node, Some(started)))?;
-        Some(node.id)
-    }
-}
-
-impl Finished {
-    fn has_missed_a_member_of(&self, obs: &Observation) -> bool {
-        let mut absent = self.comparison.absent.iter().filter_map(|node| obs.nodes.get(node));
-        self.effort.is_proof() && absent.any(|node| node.is_healthy() == Fact::Known(true))
-    }
 }
 
 impl Comparisons {
-    /// Asks for a comparison if the operation is resumed between its preflight and its final verification.
-    pub(in crate::execute) fn at_resume(ledger: &Ledger) -> Self {
-        let is_at_end = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Verify { .. }) | None);
-        let wanted = (ledger.admitted && !is_at_end).then_some(Occasion::Midway);
-        Self { wanted, is_outdated: ledger.admitted, ..Self::default() }
-    }
-
     pub(in crate::execute) fn note_ranges(&mut self, obs: &Observation) {
         if obs.ranges.known().is_some() {
-            self.series_ranges = Some(series_ranges(obs).count());
+            let replicas = Vec::from_iter(series_ranges(obs).map(|range| range.replicas.len()));
+            self.series_ranges = Some(replicas.len());
+            self.fewest_replicas = replicas.into_iter().filter(|count| *count > 1).min();
         }
 
         let healthy = obs.of_class(NodeClass::Member).filter(|node| node.is_healthy() == Fact::Known(true));
         self.processes = healthy.filter_map(|node| Some((node.id, *node.started_at.known()?))).collect();
 
         // A member that the proof has had to leave out may have returned without its rows.
-        if self.last.take_if(|last| last.has_missed_a_member_of(obs)).is_some() {
-            self.is_outdated = true;
-        }
-    }
-
-    pub(in crate::execute) fn doubt(&mut self, ranges: Vec<RangeId>) {
-        self.doubted = ranges;
-    }
-
-    pub(in crate::execute) fn has_doubts(&self) -> bool {
-        !self.doubted.is_empty()
-    }
-
-    pub(in crate::execute) fn doubted_for(&self, effort: Effort) -> Vec<RangeId> {
-        effort.ranges_to_count_first(&self.doubted).to_vec()
+        self.proof.take_if(|proof| proof.absent.iter().any(|node| self.processes.contains_key(node)));
     }
 
     pub(in crate::execute) fn series_ranges(&self) -> usize {
@@ -129,92 +104,149 @@ impl Comparisons {
         self.series_ranges() > 0
     }
 
-    /// Returns `true` if the next mark or join must wait for a comparison.
-    pub(in crate::execute) fn must_precede_copying(&self) -> bool {
-        self.is_outdated && !self.is_needless && self.series_ranges != Some(0)
-    }
-
-    pub(in crate::execute) fn allow_copying(&mut self) {
-        self.is_outdated = false;
-        self.end_hold();
-    }
-
-    pub(in crate::execute) fn hold(&self) -> Option<&Hold> {
-        self.last.as_ref()?.hold.as_ref()
-    }
-
-    pub(in crate::execute) fn end_hold(&mut self) {
-        if let Some(last) = &mut self.last {
-            last.hold = None;
-        }
-    }
-
-    /// Drops a proof that can no longer be used, so that nothing is copied without another.
-    pub(in crate::execute) fn abandon_proof(&mut self) {
-        self.last = None;
-        self.is_outdated = true;
-    }
-
-    pub(in crate::execute) fn note_recommission(&mut self) {
-        self.is_outdated = true;
-        self.last.take_if(|last| last.occasion == Occasion::Copy);
-    }
-
     pub(in crate::execute) fn skip_all(&mut self) {
         self.is_needless = true;
     }
 
-    /// Asks for a comparison, unless this occasion has had one that suffices.
-    pub(in crate::execute) fn want(&mut self, occasion: Occasion) {
-        if let Some(fatal) = &self.fatal {
-            self.last = Some(Finished { occasion, ..fatal.clone() });
-        } else if !self.suffices_for(occasion) {
-            self.wanted = Some(occasion);
-        }
+    pub(in crate::execute) fn are_needed(&self) -> bool {
+        !self.is_needless && self.series_ranges != Some(0)
     }
 
-    pub(in crate::execute) fn suffices_for(&self, occasion: Occasion) -> bool {
-        self.last.as_ref().is_some_and(|last| last.occasion == occasion && !last.effort.precedes_proof())
+    pub(in crate::execute) fn want(&mut self, effort: Effort) {
+        self.wanted = Some(effort);
     }
 
-    /// Returns the occasion that waits for a comparison, unless there is nothing to compare.
-    pub(in crate::execute) fn wanted(&self) -> Option<Occasion> {
-        if self.is_needless || !self.has_series() {
-            return None;
-        }
+    pub(in crate::execute) fn wanted(&self) -> Option<Effort> {
         self.wanted
+    }
+
+    pub(in crate::execute) fn enter_stage(&mut self) {
+        self.wanted = None;
+        self.running_since = None;
     }
 
     pub(in crate::execute) fn note_running(&mut self, at: Timestamp) {
         self.running_since.get_or_insert(at);
     }
 
-    /// Keeps a comparison as the result for the occasion that has asked for it.
-    pub(in crate::execute) fn finish(&mut self, comparison: Comparison, effort: Effort, at: Timestamp) {
+    pub(in crate::execute) fn finish(&mut self, comparison: Comparison, at: Timestamp) {
         let took = at.duration_since(self.running_since.take().unwrap_or(at));
-        let hold = effort.is_proof().then(|| Hold {
-            length: took.max(SHORTEST_HOLD),
-            since: at,
-            processes: self.processes.clone(),
-        });
+        self.unjudged = self.wanted.take();
+        self.counted_processes.clone_from(&self.processes);
 
-        let has_crashed = !comparison.crashes.is_empty();
-        let comparison = Arc::new(comparison);
-        self.last = self.wanted.take().map(|occasion| Finished { occasion, effort, comparison, hold });
+        let mut interval = MIDWAY_INTERVAL;
+        if self.unjudged == Some(Effort::Midway) {
+            // The polls wait meanwhile, so those counts get a tenth of the time.
+            interval = interval.max(took.saturating_mul(9));
+        } else if self.hold.as_ref().is_none_or(|hold| hold.length < took) {
+            self.hold = Some(Hold { length: took.max(SHORTEST_HOLD), since: at });
+        }
 
-        if has_crashed {
-            self.fatal.clone_from(&self.last);
-        }
-        if effort.precedes_proof() {
-            self.doubted.clear();
-        }
+        // Further samples would only confirm such replicas again.
+        let is_in_doubt = !comparison.short_in_doubt().is_empty();
+        self.next_midway = Some(if is_in_doubt { Timestamp::MAX } else { later(at, interval) });
+        self.last = Some(Arc::new(comparison));
     }
 
     pub(in crate::execute) fn latest(&self) -> Option<Arc<Comparison>> {
-        self.last.as_ref().map(|last| last.comparison.clone())
+        self.last.clone()
     }
 
-    pub(in crate::execute) fn result(&self, occasion: Occasion) -> Option<&Comparison> {
-        self.last.as_ref().filter(|last| last.occasion == occasion).map(|last| &*last.comparison)
+    pub(in crate::execute) fn unjudged(&self) -> Option<(Arc<Comparison>, Effort)> {
+        self.latest().zip(self.unjudged)
     }
+
+    pub(in crate::execute) fn put_result_aside(&mut self) {
+        self.unjudged = None;
+    }
+
+    pub(in crate::execute) fn is_midway_due(&self, at: Timestamp) -> bool {
+        self.are_needed() && self.next_midway.is_none_or(|next| next <= at)
+    }
+
+    pub(in crate::execute) fn end_midway_counts(&mut self) {
+        self.next_midway = Some(Timestamp::MAX);
+    }
+
+    /// Keeps the last comparison as the proof for the step with this index.
+    pub(in crate::execute) fn keep_proof(&mut self, step: usize, is_current: bool) {
+        let absent = self.last.iter().flat_map(|last| &last.absent).copied().collect();
+        self.proof = Some(Proof { step, is_current, processes: self.counted_processes.clone(), absent });
+        self.unjudged = None;
+        self.recopies.clear();
+    }
+
+    pub(in crate::execute) fn has_proof(&self) -> bool {
+        self.proof.is_some()
+    }
+
+    pub(in crate::execute) fn outdate_proof(&mut self) {
+        if let Some(proof) = &mut self.proof {
+            proof.is_current = false;
+        }
+    }
+
+    /// Returns the members that are down or have restarted since the proof.
+    pub(in crate::execute) fn find_fallen(&self, obs: &Observation) -> Vec<NodeId> {
+        let counted = self.proof.iter().flat_map(|proof| &proof.processes);
+        let counted = counted.filter_map(|(id, started)| Some((obs.nodes.get(id)?, started)));
+        let members = counted.filter(|(node, _)| node.decommissioning == Fact::Known(false));
+        members
+            .filter(|(node, started)| has_fallen(obs, node, Some(started)))
+            .map(|(node, _)| node.id)
+            .collect()
+    }
+
+    /// Returns `true` if the proof allows the step at `cursor`.
+    ///
+    /// Each range must keep a counted replica until the next comparison. So a proof lasts for one round, and for
+    /// fewer joins than a range has replicas.
+    pub(in crate::execute) fn has_proof_for(&self, steps: &[Step], cursor: usize) -> bool {
+        let Some(proof) = self.proof.as_ref().filter(|proof| proof.is_current) else { return false };
+        let since = steps.get(proof.step..cursor).unwrap_or_default();
+
+        let has_round_ended =
+            since.iter().any(|step| matches!(step, Step::AwaitEmpty { .. } | Step::AwaitBalance));
+        let joins = since.iter().filter(|step| matches!(step, Step::Join { .. })).count();
+        match steps.get(cursor) {
+            Some(Step::Verify { .. }) => since.is_empty(),
+            Some(Step::Join { .. }) if self.fewest_replicas.is_some_and(|fewest| joins + 1 >= fewest) => {
+                false
+            }
+            _ => !has_round_ended,
+        }
+    }
+
+    pub(in crate::execute) fn hold(&self) -> Option<&Hold> {
+        self.hold.as_ref()
+    }
+
+    pub(in crate::execute) fn end_hold(&mut self) {
+        self.hold = None;
+    }
+
+    pub(in crate::execute) fn note_data_may_move(&mut self) {
+        self.falls.clear();
+    }
+
+    /// Voids the proof. Returns how often that member has done so.
+    pub(in crate::execute) fn note_fall(&mut self, node: NodeId) -> u32 {
+        self.proof = None;
+        self.hold = None;
+        increment(&mut self.falls, node)
+    }
+
+    pub(in crate::execute) fn recopies_of(&self, range: RangeId) -> u32 {
+        self.recopies.get(&range).copied().unwrap_or_default()
+    }
+
+    pub(in crate::execute) fn note_recopy(&mut self, range: RangeId) {
+        increment(&mut self.recopies, range);
+    }
+}
+
+fn increment<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) -> u32 {
+    let count = counts.entry(key).or_default();
+    *count += 1;
+    *count
 }

@@ -33,7 +33,7 @@ use self::schedule::Schedule;
 pub(super) use self::stops::Down;
 use self::stops::Stops;
 use self::timers::Timers;
-use self::work::{Undoing, Work};
+use self::work::{Proving, Undoing, Work};
 use super::event::Order;
 use super::guard::{Input, Phase, Sighting, Timing};
 use super::members::late_calls::LateCalls;
@@ -43,7 +43,6 @@ use super::members::witnesses::Witnesses;
 use super::moves::requests::Requests;
 use super::moves::sleepers::Sleepers;
 use crate::assess::Assessment;
-use crate::comparison::Effort;
 use crate::fact::Fact;
 use crate::journal::{End, Ledger, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -104,6 +103,8 @@ pub(super) enum Stage {
     Continue,
     /// Interrupts a step to repeat the checks before it sets a mark or starts a node.
     Recheck,
+    /// Interrupts the checks or a step until every time-series range has a good count.
+    Rows(Occasion),
 }
 
 impl Stage {
@@ -120,6 +121,21 @@ impl Stage {
         }
     }
 
+    /// Returns the stage that has waited for the rows to be compared. The checks run again, because that may have
+    /// taken hours.
+    pub(super) fn after_rows(ledger: &Ledger, occasion: Occasion) -> Self {
+        let is_balancing = ledger.plan.steps.get(ledger.cursor) == Some(&Step::AwaitBalance);
+        if !ledger.admitted {
+            Self::Preflight
+        } else if ledger.suspended.is_some() {
+            Self::Continue
+        } else if occasion == Occasion::Move && !is_balancing {
+            Self::Recheck
+        } else {
+            Self::Step
+        }
+    }
+
     /// Returns the empty state that this stage keeps between its polls.
     fn initial_work(self, ledger: &Ledger) -> Work {
         match self {
@@ -127,6 +143,7 @@ impl Stage {
             Self::Step => Work::for_step(ledger.plan.steps.get(ledger.cursor)),
             Self::Undo => Work::Undo(Undoing::default()),
             Self::Recheck => Work::Recheck { polls: 0 },
+            Self::Rows(_) => Work::Rows(Proving::default()),
             Self::Suspend => Work::Suspend,
             Self::Continue => Work::Continue { polls: 0, is_checked: false },
         }
@@ -155,7 +172,7 @@ impl State {
             roster: Roster::new(&ledger.plan),
             witnesses: Witnesses::default(),
             clearance,
-            comparisons: Comparisons::at_resume(&ledger),
+            comparisons: Comparisons::default(),
             stops: Stops::default(),
             restarts: Restarts::default(),
             gone: GoneMachines::default(),
@@ -192,7 +209,7 @@ impl State {
     /// Returns `true` while the guard needs the operation to keep running. An undo has yet to recommission
     /// its nodes.
     pub(super) fn is_guarding(&self) -> bool {
-        !matches!(self.stage, Stage::Suspend | Stage::Continue | Stage::Recheck)
+        !matches!(self.stage, Stage::Suspend | Stage::Continue | Stage::Recheck | Stage::Rows(_))
             && self.guard.is_needed(&self.ledger)
     }
 
@@ -207,49 +224,15 @@ impl State {
         }
     }
 
-    /// Returns `true` if the rows of time-series replicas are to be compared before the next poll, to find
-    /// short replicas. That must not delay the guard, an undo, a stop, a pause, or the mark of a repair or a
-    /// take-over.
+    /// Returns `true` if the rows of time-series replicas are to be compared before the next poll. That must not
+    /// delay the guard, an undo, a stop or a pause.
     pub(super) fn is_comparison_due(&self) -> bool {
         let follows_plan =
             matches!(self.ending.course, Course::Finish | Course::PauseAt(_)) && self.ending.halt.is_none();
-        let mut steps_ahead = self.ledger.plan.steps.iter().skip(self.ledger.cursor);
-        let is_its_turn = match (self.comparisons.wanted(), self.stage) {
-            (None, _) => false,
-            (Some(Occasion::Copy), stage) => matches!(stage, Stage::Recheck | Stage::Continue),
-            (Some(_), Stage::Preflight | Stage::Step) => !steps_ahead.any(|step| self.is_urgent_mark(step)),
-            (Some(_), _) => false,
-        };
-
-        is_its_turn && follows_plan && !self.members().is_empty() && !self.is_guarding()
-    }
-
-    /// Returns how much the comparison that is due may cost.
-    pub(super) fn effort_of_comparison(&self) -> Effort {
-        let occasion = self.comparisons.wanted();
-        let precedes_copies = matches!(occasion, Some(Occasion::Start | Occasion::Copy));
-
-        // The replicas of a marked node are moving already, and their supervision must not wait for hours.
-        let is_moving = self.ledger.leaving_next().into_iter().any(|node| self.roster.is_marked(node));
-        if self.is_repair() && occasion != Some(Occasion::End) {
-            Effort::Urgent
-        } else if !precedes_copies || is_moving || self.ledger.ignores_short_replicas() {
-            Effort::Usual
-        } else if self.comparisons.has_doubts() {
-            Effort::Preview
-        } else {
-            Effort::Proof
-        }
-    }
-
-    /// Returns `true` for a mark that must not be delayed. That of a repair lets KWDB replace dead replicas.
-    /// That of a take-over starts the guard for a decommission that is already running.
-    fn is_urgent_mark(&self, step: &Step) -> bool {
-        match step {
-            Step::MarkGone { .. } => true,
-            Step::Mark { .. } => self.ledger.goal.takes_over(),
-            _ => false,
-        }
+        self.comparisons.wanted().is_some()
+            && follows_plan
+            && !self.members().is_empty()
+            && !self.is_guarding()
     }
 
     /// Returns what the guard needs to know from the roll call `call`, such as which members are down.
@@ -347,6 +330,7 @@ impl State {
         self.timers = Timers::default();
         self.timers.enter(at);
         self.schedule.enter_stage();
+        self.comparisons.enter_stage();
         self.hooks.enter_stage();
         self.interrupted.enter_stage();
         self.notes.allow_repeats();

@@ -30,6 +30,7 @@ pub(in crate::execute) enum Work {
     Recheck {
         polls: u32,
     },
+    Rows(Proving),
     Certify(Certifying),
     Join(Joining),
     Balance(Box<Balancing>),
@@ -75,6 +76,20 @@ impl Work {
             _ => {}
         }
     }
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::execute) struct Proving {
+    /// The members that went down, and must be back before the next comparison.
+    pub awaited: Vec<NodeId>,
+    /// Balancing was switched off, because ranges changed faster than they were counted.
+    pub was_outrun: bool,
+    /// The end of the first comparison that has left replicas out.
+    pub has_gaps_since: Option<Timestamp>,
+    /// The ranges of the last comparison whose short copies remain. `None` before their cure begins.
+    pub to_cure: Option<BTreeSet<RangeId>>,
+    /// The range for which the last action was made.
+    pub tried: Option<RangeId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

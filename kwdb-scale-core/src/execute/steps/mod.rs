@@ -38,7 +38,7 @@ use super::guard::Phase;
 use super::state::work::Work;
 use super::state::{Stage, State};
 use crate::plan::Step;
-use stages::{preflight, recheck, suspend, undo};
+use stages::{preflight, recheck, rows, suspend, undo};
 use vocabulary::setting;
 use vocabulary::verdict::{Ctx, Verdict};
 
@@ -54,6 +54,7 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.current_step(), &state.work) {
         (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(state), at),
         (_, Work::Recheck { .. }) => preflight::build_poll(state, recheck::checks(state), at),
+        (_, Work::Rows(work)) => rows::prove::build_poll(state, work, at),
         (_, Work::Undo(work)) => undo::build_poll(state, work, at),
         (_, Work::Suspend) => suspend::build_poll(state, at),
         (_, Work::Continue { is_checked, .. }) => suspend::build_continuation_poll(state, *is_checked, at),
@@ -95,6 +96,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
     match (plan.steps.get(ctx.state.ledger.cursor), work) {
         (_, Work::Preflight { polls }) => preflight::decide(ctx, polls),
         (_, Work::Recheck { polls }) => recheck::decide(ctx, polls),
+        (_, Work::Rows(work)) => rows::prove::decide(ctx, work),
         (_, Work::Undo(work)) => undo::decide(ctx, work),
         (_, Work::Suspend) => suspend::decide(ctx),
         (_, Work::Continue { polls, is_checked }) => suspend::decide_continuation(ctx, polls, is_checked),
@@ -115,7 +117,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::Install { host, installation }), _) => install::decide(ctx, host, installation),
         (Some(Step::Hook { hook, node }), _) => hook::decide(ctx, *hook, node),
         (Some(Step::Enable { host }), _) => enable::decide(ctx, host),
-        (Some(Step::AwaitBalance), Work::Balance(work)) => await_balance::decide(ctx, work),
+        (Some(Step::AwaitBalance), Work::Balance(work)) => {
+            rows::compare_if_balancing_waits(ctx).unwrap_or_else(|| await_balance::decide(ctx, work))
+        }
         (Some(Step::Mark { nodes }), Work::Gated(gate)) => mark::decide(ctx, gate, nodes),
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => await_empty::decide(ctx, work, nodes),
         (Some(Step::MarkGone { nodes }), Work::MarkGone(work)) => mark_gone::decide_mark(ctx, work, nodes),

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 
 use super::balance::shares;
 use super::new_nodes::full_disks;
+use super::stages::rows;
 use super::vocabulary::names::{name, names, short_name, verb};
 use super::vocabulary::verdict::{self, Ctx, Verdict};
 use super::vocabulary::view::{
@@ -98,10 +99,8 @@ pub(super) fn decide(
         return Verdict::Again;
     }
 
-    // The rows of time-series replicas are compared before the next poll, if that is still due.
-    ctx.state.comparisons.want(Occasion::End);
-    if ctx.state.is_comparison_due() {
-        return Verdict::Again;
+    if rows::is_due(ctx.state, ctx.obs) {
+        return Verdict::Compare(Occasion::End);
     }
 
     for warning in full_disks::warnings(ctx) {

@@ -20,7 +20,7 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::request::{Certificates, ExtraOptions, Install, Streams};
 use kwdb_scale_core::rows::{JobRow, RangeKind};
-use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
+use kwdb_scale_core::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -338,6 +338,7 @@ pub(super) fn sample_acts() -> Vec<Act> {
             join: vec![address(1), address(2)],
         },
         Act::Enable { host: host(5) },
+        Act::Recopy { range: RangeId(80), from: NodeId(4), to: StoreId(11) },
         Act::Install { host: host(5), action: InstallAction::Account },
         Act::Install { host: host(5), action: InstallAction::Programs { part: 1, of: 2 } },
         Act::Install { host: host(5), action: InstallAction::Service },
@@ -397,6 +398,11 @@ pub(super) fn sample_records() -> Vec<Record> {
         Record::Continued,
         Record::GaveWay,
         Record::SettingFound { name: "n".into(), stored: None },
+        from_json(json!({"rows_equal": {"batch": {
+            "listing": {"at": now(), "was_log_empty": false, "lives": {"1": {"started_at": now(), "epoch": 2}}},
+            "ranges": {"80": [11, 12, 13]},
+        }}})),
+        from_json(json!({"count_crashed": {"crash": {"node": 2, "may_stay_off": true, "has_other_holders": true}}})),
         Record::HookStarted { hook: Hook::Joined, node: NodeId(5) },
         Record::HookEnded { hook: Hook::Leaving, node: NodeId(4), error: None },
         Record::HookEnded { hook: Hook::Removed, node: NodeId(4), error: Some("e".into()) },
@@ -461,4 +467,9 @@ pub(super) fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<Stri
         .expect("an enum");
     let (_, list) = serde_error.split_once(", expected").unwrap();
     list.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+/// Builds a record whose parts only the executor can construct.
+fn from_json(record: serde_json::Value) -> Record {
+    serde_json::from_value(record).unwrap()
 }

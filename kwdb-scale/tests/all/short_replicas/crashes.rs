@@ -73,21 +73,28 @@ async fn resume_that_has_crashed_a_member_stays_paused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn crash_in_the_last_comparison_is_a_warning_of_the_result() {
+async fn member_that_the_last_comparison_has_crashed_is_counted_again_only_if_a_person_allows_it() {
     let plant = Plant::with_members(4).await;
     let is_empty = |model: &Model| model.replica_count(NodeId(4)) == 0;
     plant.world.when(is_empty, |model| model.tear_files(NodeId(2)));
 
-    let operation = plant.start(Change::remove(["n4"])).await;
-    let mut events = operation.events();
-    while crashed_nodes(&operation.warnings()).is_empty() {
-        events.next().await.unwrap();
-    }
-    plant.world.restart("n2");
+    let stopped = plant.start(Change::remove(["n4"])).await.wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::CountCrashed), "{stopped}");
+    assert_eq!(crashed_nodes(stopped.warnings()), [NodeId(2)]);
 
-    let proof = operation.wait().await.unwrap();
-    assert_eq!(crashed_nodes(proof.warnings()), [NodeId(2)]);
+    plant.world.restart("n2");
+    plant.world.advance(MINUTE);
+    let stopped = plant.resume().await.wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::CountCrashed), "{stopped}");
+    assert!(stopped.to_string().contains("--accept count-crashed"), "{stopped}");
     assert!(is_running(&plant.world, 2), "it was counted again");
+
+    plant.cut_power_of("n2", NodeId(2));
+    plant.world.advance(MINUTE);
+    rewrite_rows(&plant.world);
+    let unfinished = plant.cluster.unfinished().await.unwrap().remove(0);
+    let allowing = kwdb_scale::ResumeOptions::default().accept("count-crashed");
+    unfinished.resume_with(allowing).await.unwrap().wait().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,19 +148,42 @@ async fn torn_member_crashes_when_it_sends_a_copy() {
 const REBOOTS: [(u16, Duration); 4] = [(1, Duration::ZERO), (1, MINUTE), (2, Duration::ZERO), (2, MINUTE)];
 
 #[tokio::test(start_paused = true)]
-async fn graceful_reboot_ends_a_start_and_is_no_crash() {
+async fn start_survives_a_graceful_reboot() {
     for (host, downtime) in REBOOTS {
         let plant = Plant::with_members(3).await;
-        let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
+        let plan = plant.cluster.plan(Change::add(["n9"]).await_balance(false)).await.unwrap();
         slow_down_counts(&plant.world, Duration::from_secs(3));
         reboot_at(&plant.world, host, plant.world.now() + MINUTE / 2, downtime);
 
-        let stopped = plant.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+        let proof = plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
 
-        assert_eq!(stopped.reason(), Some(StopReason::Refused), "{stopped}");
-        let warnings = Vec::from_iter(stopped.warnings().iter().map(|warning| (warning.kind, warning.node)));
-        assert_eq!(warnings, [(WarningKind::RowsNotCompared, Some(NodeId(host.into())))], "{stopped}");
+        assert_eq!(proof.warnings(), [], "{proof}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_leaves_may_be_rebooted_during_the_comparison_too() {
+    let plant = Plant::with_members(4).await;
+    let plan = plant.cluster.plan(Change::remove(["n4"])).await.unwrap();
+    slow_down_counts(&plant.world, Duration::from_secs(3));
+    reboot_at(&plant.world, 4, plant.world.now() + MINUTE / 2, MINUTE);
+
+    plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_member_that_was_shut_down_has_a_deadline() {
+    let plant = Plant::with_members(3).await;
+    let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
+    slow_down_counts(&plant.world, Duration::from_secs(3));
+    reboot_at(&plant.world, 2, plant.world.now() + MINUTE / 2, 600 * MINUTE);
+
+    let stopped = plant.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+
+    assert_eq!(stopped.reason(), Some(StopReason::Refused), "{stopped}");
+    let warnings = Vec::from_iter(stopped.warnings().iter().map(|warning| (warning.kind, warning.node)));
+    assert_eq!(warnings, [(WarningKind::RowsNotCompared, Some(NodeId(2)))], "{stopped}");
+    assert!(!is_running(&plant.world, 2));
 }
 
 #[tokio::test(start_paused = true)]

@@ -257,10 +257,20 @@ async fn member_that_goes_down_ends_the_comparison_even_while_a_count_hangs() {
         plant.world.kill(host);
         let killed_at = plant.world.now();
 
+        // The count is blamed for a member that it has asked, and any other is waited for.
+        let mut events = operation.events();
+        let noticed_at = loop {
+            if let Event::Progress { at, progress, .. } = events.next().await.unwrap()
+                && progress.to_string().contains("went down")
+            {
+                break at;
+            }
+        };
+        assert!(noticed_at.duration_since(killed_at).as_secs() < 20, "{host}: {noticed_at}");
+
         let stopped = operation.wait().await.unwrap_err();
         plant.assert_refused_unchanged(&operation, &stopped);
         assert!(stopped.to_string().contains("went down"), "{stopped}");
-        assert!(plant.seconds_since(killed_at) < 20, "{host}: {} s", plant.seconds_since(killed_at));
     }
 }
 
@@ -348,17 +358,16 @@ async fn comparison_keeps_to_the_budget_and_keeps_its_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resume_of_a_marked_node_keeps_the_sample() {
+async fn resume_supervises_a_marked_node_before_it_counts_all_ranges() {
     let plant = Plant::with_members(4).await;
     plant.crash_after_marking_n4().await;
+    plant.world.cluster().forget_range_log();
     slow_down_counts(&plant.world, 3 * SECOND);
 
     let operation = plant.resume().await;
-    let mut events = operation.events();
+    until_comparing(&operation).await;
 
-    while let Some(event) = events.next().await {
-        assert!(!matches!(event, Event::Progress { progress: Progress::Comparing { .. }, .. }));
-    }
+    assert_eq!(plant.world.cluster().replica_count(NodeId(4)), 0);
     operation.wait().await.unwrap();
 }
 
@@ -370,9 +379,14 @@ async fn second_resume_beside_a_short_replica_does_not_compare_all_ranges_again(
     plant.world.advance(15 * MINUTE);
     plant.pause_scale_in(scale_in(), NodeId(4)).await;
     plant.world.cluster().set_series_costs("plant", "pumps", SECOND, Duration::ZERO).unwrap();
-    lose_rows_beyond_the_sample(&plant.world, NodeId(2));
+    slow_down_counts(&plant.world, SECOND);
+    let ranges = series_ranges(&plant.world).into_iter();
+    assert_eq!(
+        ranges.filter(|range| plant.world.cluster().lose_rows_of_range(NodeId(2), *range)).take(2).count(),
+        2
+    );
 
-    for counts in [100..200, 1..30] {
+    for counts in [70..130, 1..30] {
         plant.counter.take_counts();
         let stopped = plant.resume().await.wait().await.unwrap_err();
 

@@ -116,19 +116,18 @@ async fn pause_that_falls_due_in_the_wait_leaves_no_proof_for_the_resume() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_that_goes_down_or_restarts_ends_the_wait_for_a_job() {
-    for (host, restarts) in [("n1", false), ("n3", false), ("n3", true), ("n4", true)] {
+async fn member_that_restarts_in_the_wait_for_a_job_is_counted_again() {
+    for (host, node) in [("n1", NodeId(1)), ("n3", NodeId(3))] {
         let plant = Plant::with_members(4).await;
         let (operation, job) = scale_in_beside_export(&plant, SLOW_COUNT).await;
         until_waiting_for(&plant, &operation, job).await;
+        plant.counter.set(Counting::Works);
 
-        plant.world.kill(host);
-        if restarts {
-            plant.world.restart(host);
-        }
+        plant.cut_power_of(host, node);
 
-        let stopped = end_within(&plant, &operation, 25).await;
+        let stopped = end_within(&plant, &operation, 120).await;
         assert_eq!(stopped.reason(), Some(StopReason::Refused), "{stopped}");
+        assert_eq!(short_nodes(stopped.warnings()), [Some(node)].into());
     }
 }
 
@@ -136,6 +135,7 @@ async fn member_that_goes_down_or_restarts_ends_the_wait_for_a_job() {
 async fn resume_keeps_its_comparison_while_a_job_runs() {
     let plant = Plant::with_members(4).await;
     plant.pause_scale_in(Change::remove(["n4"]), NodeId(4)).await;
+    plant.world.cluster().forget_range_log();
     plant.counter.set(Counting::Takes(SLOW_COUNT));
     plant.counter.take_counts();
     let operation = plant.resume().await;

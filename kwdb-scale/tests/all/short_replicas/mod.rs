@@ -1,8 +1,10 @@
 //! Time-series replicas that lack rows, which are called "short".
 
 mod batches;
+mod copies;
 mod crashes;
 mod distance;
+mod good_counts;
 mod grown;
 mod jobs;
 mod plant;
@@ -221,16 +223,17 @@ async fn loss_after_the_plan_refuses_the_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
+async fn loss_during_a_change_stops_it_and_is_in_its_history() {
     let plant = Plant::with_members(3).await;
 
     // n2 loses its rows as soon as the new node on n9, which gets the id 4, has a replica.
     plant.world.when(|model| model.replica_count(NodeId(4)) > 0, |model| model.lose_rows(NodeId(2)));
 
-    let proof = plant.start(Change::add(["n9"]).await_balance(true)).await.wait().await.unwrap();
-    assert!(proof.lines().last().unwrap().contains("time-series rows that other replicas have"), "{proof}");
-    assert!(short_nodes(proof.warnings()).contains(&Some(NodeId(2))));
-    assert_eq!(plant.warned_in_history().await, short_nodes(proof.warnings()));
+    let stopped = plant.start(Change::add(["n9"]).await_balance(true)).await.wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::ShortReplica));
+    assert!(stopped.to_string().contains("time-series rows that other replicas have"), "{stopped}");
+    assert!(short_nodes(stopped.warnings()).contains(&Some(NodeId(2))));
+    assert_eq!(plant.warned_in_history().await, short_nodes(stopped.warnings()));
 }
 
 /// A short replica that one run has found stays in the history, even if that run crashes and the next cannot
@@ -253,8 +256,8 @@ async fn history_keeps_a_loss_that_only_a_crashed_run_has_found() {
 
     // The next resume cannot compare anything, so only the journal knows of the loss.
     plant.counter.set(Counting::Hangs);
-    let proof = plant.resume().await.wait().await.unwrap();
-    assert!(proof.to_string().contains(&format!("in 0 of {RANGES} time-series ranges")), "{proof}");
+    let stopped = plant.resume().await.wait().await.unwrap_err();
+    assert!(stopped.to_string().contains("was cut short"), "{stopped}");
     assert!(plant.warned_in_history().await.contains(&Some(NodeId(2))));
 }
 
@@ -365,14 +368,18 @@ async fn status_counts_no_rows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn scale_in_counts_rows_for_its_plan_at_its_start_and_at_its_end() {
+async fn scale_in_counts_all_ranges_for_its_plan_and_at_its_start_and_then_those_that_have_moved() {
     let plant = Plant::with_members(4).await;
 
     // `LeaveDrained` empties n4, but leaves it running.
     let empty_only = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
     plant.start(empty_only).await.wait().await.unwrap();
 
-    assert_eq!(plant.counter.take_counts().len(), 3 * RANGES);
+    let counts = plant.counter.take_counts();
+    let (before, after) = counts.split_at(2 * RANGES);
+    let moved = before.iter().filter(|nodes| nodes.contains(&NodeId(4))).count() / 2;
+    assert!(moved < RANGES);
+    assert!((moved..=moved + 2).contains(&after.len()), "{moved} ranges have moved: {after:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -490,6 +497,7 @@ async fn comparison_does_not_call_replicas_short_while_their_node_catches_up() {
 /// Resumes a scale-in, and returns it with its events once its comparison of rows hangs.
 async fn scale_in_whose_comparison_hangs(plant: &Plant) -> (Operation, kwdb_scale::Events) {
     plant.crash_after_marking_n4().await;
+    plant.world.cluster().forget_range_log();
     plant.counter.set(Counting::Hangs);
     let operation = plant.resume().await;
     let events = operation.events();

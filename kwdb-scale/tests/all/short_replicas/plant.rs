@@ -115,6 +115,13 @@ impl Plant {
         self.world.cluster().lose_rows(node);
     }
 
+    /// Takes the rows of a node as a power cut does. The node is back at once.
+    pub(super) fn cut_power_of(&self, host: &str, node: NodeId) {
+        self.world.kill(host);
+        self.lose_rows(node);
+        self.world.restart(host);
+    }
+
     pub(super) async fn finding(&self, change: Change, check: &str) -> Finding {
         let review = self.cluster.review(change).await.unwrap();
         let finding = review.findings().iter().find(|finding| finding.check == check);

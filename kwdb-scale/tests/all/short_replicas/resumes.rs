@@ -35,7 +35,10 @@ impl Plant {
 
     /// Expects a stop that advises a rewrite, and follows that advice to the end.
     async fn rewrite_and_resume(&self, stopped: &Stopped) {
-        assert!(stopped.reason().unwrap().is_resumable(), "{stopped}");
+        assert!(
+            matches!(stopped.reason(), Some(StopReason::ShortReplica | StopReason::Suspended)),
+            "{stopped}"
+        );
         // The guide's table of retries relies on this warning.
         let is_short = |warning: &Warning| warning.kind == WarningKind::ShortReplica;
         assert!(stopped.warnings().iter().any(is_short), "{stopped}");
@@ -116,6 +119,27 @@ async fn node_that_the_guard_has_recommissioned_is_not_marked_beside_a_member_th
 }
 
 #[tokio::test(start_paused = true)]
+async fn power_cut_between_the_comparison_and_the_next_mark_voids_the_comparison() {
+    let plant = Plant::with_members(5).await;
+    let is_marked =
+        |model: &Model| model.membership_status(NodeId(5)) == Some(MembershipStatus::Decommissioning);
+    plant.world.when(is_marked, |model| assert!(model.kill_node(&SimHost::numbered(3).address)));
+
+    let operation = plant.start(Change::remove(["n5"])).await;
+    let mut events = operation.events();
+    while operation.ledger().withdrawn.is_empty() {
+        events.next().await.unwrap();
+    }
+    plant.world.restart("n3");
+    while !format!("{:?}", events.next().await.unwrap()).contains("can still take over") {}
+    plant.cut_power_of("n2", NodeId(2));
+
+    let stopped = operation.wait().await.unwrap_err();
+    assert!(!plant.is_marked(NodeId(5)), "{stopped}");
+    plant.rewrite_and_resume(&stopped).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn old_release_is_undone_and_then_plans_the_cure() {
     let plant = Plant::on(World::started_with(Config::release("V3.0.1"), StartMode::MultiReplica, 4)).await;
     plant.pause_scale_in(Change::remove(["n4"]), NodeId(4)).await;
@@ -181,4 +205,16 @@ async fn open_suspicion_stops_a_resume_until_a_count_refutes_it() {
     rewrite_rows(&plant.world);
     plant.counter.set(Counting::Works);
     plant.resume().await.wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn resume_starts_no_node_while_a_killed_rewrite_has_left_its_setting_on() {
+    let plant = Plant::with_members(3).await;
+    plant.crash_between_two_joins().await;
+    plant.world.cluster().set_setting(FOLLOWER_READS, "0.000001").unwrap();
+
+    let stopped = plant.resume().await.wait().await.unwrap_err();
+
+    assert!(stopped.to_string().contains(FOLLOWER_READS), "{stopped}");
+    assert_eq!(plant.world.node_on("n10"), None);
 }

@@ -34,6 +34,10 @@ impl RowCounter {
         *self.counting.lock().unwrap() = counting;
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.counts.lock().unwrap().len()
+    }
+
     /// Returns the nodes of each count since the last call.
     pub(crate) fn take_counts(&self) -> Vec<Vec<NodeId>> {
         std::mem::take(&mut self.counts.lock().unwrap())

@@ -19,11 +19,11 @@ fn repair() -> Change {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_replica_that_the_repair_has_missed_keeps_the_disks() {
+async fn short_replica_that_the_plan_of_a_repair_has_missed_keeps_the_disks() {
     let plant = plant_without_n3().await;
     lose_rows_beyond_the_sample(&plant.world, NodeId(2));
     let proof = plant.start(repair()).await.wait().await.unwrap();
-    assert_eq!(short_nodes(proof.warnings()), [].into());
+    assert!(short_nodes(proof.warnings()).contains(&Some(NodeId(2))), "{proof}");
 
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
 

@@ -43,7 +43,7 @@ const INTERRUPTED: Option<StopReason> = None;
 
 /// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead
 /// node that is **g**one.
-const EXPECTED_ACTIONS: [(Option<StopReason>, [&str; 5]); 15] = [
+const EXPECTED_ACTIONS: [(Option<StopReason>, [&str; 5]); 17] = [
     (INTERRUPTED, ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Refused), ["", "", "p", "", ""]),
     (Some(StopReason::Cancelled), ["ru", "u", "r", "r", "rug"]),
@@ -59,6 +59,8 @@ const EXPECTED_ACTIONS: [(Option<StopReason>, [&str; 5]); 15] = [
     (Some(StopReason::Hook), ["rup", "u", "rp", "rp", "prupg"]),
     (Some(StopReason::Shutdown), ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Panicked), ["pru", "u", "pr", "pr", "prug"]),
+    (Some(StopReason::ShortReplica), ["pru", "u", "pr", "pr", "prug"]),
+    (Some(StopReason::CountCrashed), ["pru", "u", "pr", "pr", "prug"]),
 ];
 
 /// Returns a world in which n5 is marked, and the journal of the operation up to that point.

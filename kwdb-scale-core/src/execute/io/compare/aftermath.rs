@@ -126,6 +126,12 @@ pub(super) async fn await_fall(ports: &Ports, before: &Observation, effort: Effo
     }
 }
 
+/// Returns `true` if every live member answers. One that has just died still looks live, and the next count would
+/// be blamed for it.
+pub(super) async fn do_all_answer(ports: &Ports, obs: &Observation) -> bool {
+    Views::read(ports, live_members(obs).collect()).await.silent.is_empty()
+}
+
 /// Returns the members that were live `before`, and are down or have restarted in a later view.
 pub(super) fn find_fallen(before: &Observation, view: &Observation) -> Vec<NodeId> {
     let is_seen_fallen = |node: &&Node| {

@@ -7,10 +7,11 @@ use futures_util::future::{Either, select};
 use jiff::SignedDuration;
 
 use super::batch::Batches;
+use super::keeper::Keeper;
 use super::limit::{READ_DEADLINE, TimeLimit};
-use super::standings::{Skip, Standings};
+use super::standings::{Skip, Standing, Standings};
 use super::view::View;
-use crate::comparison::{Counts, live_voters};
+use crate::comparison::Counts;
 use crate::execute::io::perform::{without_round_trip, yield_now};
 use crate::fact::Fact;
 use crate::ports::{PortError, PortErrorKind};
@@ -22,6 +23,8 @@ pub(super) struct Counter<'a> {
     pub(super) view: View<'a>,
     pub(super) standings: Standings,
     pub(super) gaps: Gaps,
+    /// Only an operation has one.
+    pub(super) keeper: Option<Keeper>,
     batches: Batches,
     /// The ranges whose replicas are counted in a statement each.
     counted_singly: BTreeSet<RangeId>,
@@ -50,11 +53,12 @@ enum Failure {
 }
 
 impl<'a> Counter<'a> {
-    pub(super) fn new(view: View<'a>, standings: Standings) -> Self {
+    pub(super) fn new(view: View<'a>, standings: Standings, keeper: Option<Keeper>) -> Self {
         Self {
             view,
             standings,
             gaps: Gaps::default(),
+            keeper,
             batches: Batches::default(),
             counted_singly: BTreeSet::new(),
             has_counted: false,
@@ -79,6 +83,14 @@ impl<'a> Counter<'a> {
         is_renewed
     }
 
+    /// Notes that the replicas of a range on the `counted` nodes are equal.
+    pub(super) fn note_equal(&mut self, range: &RangeRow, counted: &[NodeId]) {
+        self.standings.set(range.range_id, Standing::Equal);
+        if let Some(keeper) = &mut self.keeper {
+            keeper.note_equal(range, counted.len(), self.view.now());
+        }
+    }
+
     pub(super) fn note_absent_holders(&mut self, range: &RangeRow) {
         let holders = range.replicas.iter().filter_map(|store| self.view.obs.node_of_store(*store));
         let down = holders.filter(|node| node.is_healthy() != Fact::Known(true));
@@ -87,16 +99,9 @@ impl<'a> Counter<'a> {
 
     /// Returns the nodes whose replicas of a range are counted, and notes those that are left out.
     pub(super) fn choose_nodes(&mut self, range: &RangeRow) -> Result<Vec<NodeId>, Skip> {
-        let obs = &self.view.obs;
-        let mut nodes = live_voters(obs, range);
-        if nodes.len() < 2 {
-            return Err(Skip::TooFewReplicas);
-        }
-        nodes.retain(|node| self.view.may_count(*node));
-        if nodes.len() < 2 {
-            return Err(Skip::Quorum);
-        }
+        let nodes = self.view.choose_nodes(range)?;
 
+        let obs = &self.view.obs;
         let holders = range.replicas.iter().filter_map(|store| obs.node_of_store(*store));
         self.gaps.left_out.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
         Ok(nodes)

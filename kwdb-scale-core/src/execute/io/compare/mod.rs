@@ -2,7 +2,8 @@
 //!
 //! A comparison has two phases, each with a time limit of its own. The [pass](pass) counts each range, and
 //! gives it a [standing](standings). Then [settling](settle) counts those that differ again. Both use one
-//! [counter](count), which keeps a [view](view) of the cluster.
+//! [counter](count), which keeps a [view](view) of the cluster. In an operation, the [keeper](keeper) leaves out the
+//! ranges that have a good count.
 //!
 //! On V3.2.1, a count crashes a node whose stored counts are zeroed and whose block headers are cut short.
 //! So after an error, counting continues only once the members see that each counted node is up.
@@ -10,6 +11,7 @@
 mod aftermath;
 mod batch;
 mod count;
+mod keeper;
 mod limit;
 mod pass;
 mod running;
@@ -28,7 +30,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::SignedDuration;
 
+use self::aftermath::do_all_answer;
 use self::count::Counter;
+use self::keeper::Keeper;
 use self::limit::READ_DEADLINE;
 pub(super) use self::limit::await_time;
 use self::pass::Pass;
@@ -42,7 +46,7 @@ use crate::ports::distance::unless_silent_on;
 use crate::ports::{DecommissionControl, Ports};
 use crate::topology::{Address, RangeId};
 
-/// A comparison of all ranges lists them again if it has taken this long, because clients create tables.
+/// A comparison that a person has asked for lists the ranges again if it has taken this long, because clients create tables.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
 /// The arguments of a comparison.
@@ -68,17 +72,17 @@ type OnProgress<'a> = &'a mut (dyn FnMut(usize, usize) + Send);
 impl<'a> Compare<'a> {
     /// Compares the time-series ranges of an observation, through its gateway.
     pub fn run(self, obs: &'a Observation) -> BoxFuture<'a, Comparison> {
-        Box::pin(self.run_after(obs, SignedDuration::ZERO))
+        Box::pin(self.run_after(obs, SignedDuration::ZERO, None))
     }
 
     /// Lists the ranges through a gateway first. That takes its time from that for the counts.
-    async fn run_through(self, gateway: &Address) -> Comparison {
+    async fn run_through(self, gateway: &Address, keeper: Keeper) -> Comparison {
         let clock = &*self.ports.clock;
         let began = clock.now();
         let patience = self.effort.time_to_count().unwrap_or(READ_DEADLINE).unsigned_abs();
 
         match unless_silent_on(clock, patience, observe_replicas(self.ports, gateway)).await {
-            Some(Ok(obs)) => self.run_after(&obs, clock.now().duration_since(began)).await,
+            Some(Ok(obs)) => self.run_after(&obs, clock.now().duration_since(began), Some(keeper)).await,
             Some(Err(why)) => Comparison::not_begun(format!("the ranges are unknown: {why}"), self.earlier),
             None => Comparison::not_begun(
                 "the ranges could not be listed in time, so run status --rows",
@@ -87,14 +91,19 @@ impl<'a> Compare<'a> {
         }
     }
 
-    async fn run_after(self, obs: &Observation, listing_took: SignedDuration) -> Comparison {
+    async fn run_after(
+        self,
+        obs: &Observation,
+        listing_took: SignedDuration,
+        keeper: Option<Keeper>,
+    ) -> Comparison {
         if let Some(why) = obs.ranges.why_unknown() {
             return Comparison::not_begun(format!("the ranges are unknown: {why}"), self.earlier);
         }
 
         let view = View::new(self.ports, obs, self.effort);
         let mut watch = view.watch().fuse();
-        let mut comparing = pin!(self.run_phases(view, listing_took));
+        let mut comparing = pin!(self.run_phases(view, listing_took, keeper));
 
         // The watch must run all the time, because its open query keeps others from a connection.
         poll_fn(|cx| {
@@ -104,26 +113,47 @@ impl<'a> Compare<'a> {
         .await
     }
 
-    async fn run_phases(self, mut view: View<'_>, listing_took: SignedDuration) -> Comparison {
-        let mut standings = Standings::new(&view.obs, self.tables, self.doubted);
+    async fn run_phases(
+        self,
+        mut view: View<'_>,
+        listing_took: SignedDuration,
+        keeper: Option<Keeper>,
+    ) -> Comparison {
+        let standings = Standings::new(&view.obs, self.tables, self.doubted);
         if !standings.is_empty() {
             view.measure_round_trip(&view.limit(self.effort.time_to_count())).await;
         }
+
+        let is_of_operation = keeper.is_some();
+        let mut counter = Counter::new(view, standings, keeper);
+        counter.reuse_good_counts().await;
         if let Some(earlier) = self.earlier {
-            standings.keep_differences_of(earlier, &view.obs, view.now());
+            counter.standings.keep_differences_of(earlier, &counter.view.obs, counter.view.now());
         }
 
-        let began = view.now();
-        let mut counter = Counter::new(view, standings);
+        let has_work = counter.standings.count_uncounted() > 0 || counter.standings.rounds_left() > 0;
+        if has_work && self.effort == Effort::Midway && !do_all_answer(self.ports, &counter.view.obs).await {
+            return Comparison::not_begun("a member does not answer", None);
+        }
+
+        let began = counter.view.now();
         let control = self.control.shared();
+        counter.outwait_second_copies().await;
         Pass::new(&mut counter).count_first_time(listing_took, self.on_progress).await;
         settle_suspicions(&mut counter, control.clone(), self.on_progress).await;
 
-        if self.effort.counts_all() && counter.view.now().duration_since(began) >= LIST_LASTS {
-            Pass::new(&mut counter).count_leftovers(self.tables, self.on_progress).await;
+        let may_be_outdated = is_of_operation || counter.view.now().duration_since(began) >= LIST_LASTS;
+        if self.effort.counts_all() && has_work && may_be_outdated {
+            let has_counted = Pass::new(&mut counter).count_leftovers(self.tables, self.on_progress).await;
             settle_suspicions(&mut counter, control, self.on_progress).await;
+            if has_counted && is_of_operation {
+                Pass::new(&mut counter).find_changed().await;
+            }
         }
 
+        if let Some(keeper) = &mut counter.keeper {
+            keeper.end_batch();
+        }
         counter.view.heed_watch();
         summary::sum_up(counter).await
     }

@@ -67,24 +67,48 @@ impl<'c, 'a> Pass<'c, 'a> {
         }
     }
 
-    /// Counts the ranges that have been created or split off during a long comparison. Also tries those again
-    /// that have failed, because a busy moment should not undo the work of hours.
+    /// Counts the ranges that are new or have changed since the first pass began. Also tries those again that
+    /// have failed, because a busy moment should not undo the work of hours. Returns `false` if there are none.
     pub(super) async fn count_leftovers(
         mut self,
         tables: Option<&BTreeSet<u64>>,
         on_progress: OnProgress<'_>,
-    ) {
-        if self.is_halted() {
-            return;
-        }
-        if !self.observe_again_with_retries().await {
-            let why = "the ranges could not be listed again, so new ones may have been missed";
-            return self.counter.view.halt(why.to_owned());
+    ) -> bool {
+        if !self.list_again().await {
+            return false;
         }
 
         self.counter.standings.forget_failures();
         self.counter.standings.add_new_ranges(&self.counter.view.obs, tables);
-        self.count_each(&self.uncounted_ranges(), on_progress).await;
+        self.counter.void_changed_ranges(Skip::NoTime).await;
+        self.counter.outwait_second_copies().await;
+
+        let ranges = self.uncounted_ranges();
+        self.count_each(&ranges, on_progress).await;
+        !ranges.is_empty()
+    }
+
+    /// Names the ranges that have changed since the last pass began.
+    pub(super) async fn find_changed(mut self) {
+        if self.list_again().await {
+            self.counter.void_changed_ranges(Skip::Changed).await;
+        }
+    }
+
+    /// Returns `false` if nothing more can be counted.
+    async fn list_again(&mut self) -> bool {
+        if self.is_halted() || self.counter.standings.has_skipped(Skip::Unsupported) {
+            return false;
+        }
+
+        for _ in 0..TRIES {
+            if self.counter.observe_again(&mut self.limit).await {
+                return !self.is_halted();
+            }
+        }
+        let why = "the ranges could not be listed again, so new ones may have been missed";
+        self.counter.view.halt(why.to_owned());
+        false
     }
 
     fn is_halted(&self) -> bool {
@@ -93,15 +117,6 @@ impl<'c, 'a> Pass<'c, 'a> {
 
     fn uncounted_ranges(&self) -> Vec<RangeId> {
         self.counter.standings.uncounted(&self.counter.view.obs)
-    }
-
-    async fn observe_again_with_retries(&mut self) -> bool {
-        for _ in 0..TRIES {
-            if self.counter.observe_again(&mut self.limit).await {
-                return true;
-            }
-        }
-        false
     }
 
     /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
@@ -175,13 +190,18 @@ impl<'c, 'a> Pass<'c, 'a> {
 
         let first = counter.count(id, &nodes, limit).await?;
         if are_all_equal(&first) {
+            counter.note_equal(&range, &nodes);
             return Ok(Standing::Equal);
         }
 
         // Writers can cause a difference too, so count once more. If that fails, the difference stands.
         let second = counter.count(id, &nodes, limit).await.unwrap_or_else(|_| first.clone());
-        let suspicion = Suspicion::new(find_short(&range, &first, &second), nodes, counter.view.now());
-        Ok(if suspicion.is_refuted() { Standing::Equal } else { Standing::Differs(suspicion) })
+        let short = find_short(&range, &first, &second);
+        if short.is_empty() {
+            counter.note_equal(&range, &nodes);
+            return Ok(Standing::Equal);
+        }
+        Ok(Standing::Differs(Suspicion::new(short, nodes, counter.view.now())))
     }
 
     /// Gossip can lose a live member for a moment. Its replicas would be left out, and so would those that a
@@ -196,7 +216,7 @@ impl<'c, 'a> Pass<'c, 'a> {
                 return view
                     .halt_for(vec![node], &format!("is missing in the gossip of {}", view.obs.gateway));
             }
-            view.ports.clock.sleep_until(later(view.now(), GOSSIP_PAUSE)).await;
+            view.sleep(GOSSIP_PAUSE).await;
             self.counter.observe_again(&mut self.limit).await;
         }
     }

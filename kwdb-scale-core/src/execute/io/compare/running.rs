@@ -6,8 +6,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
+use super::keeper::{Keeper, Outbox};
 use super::{Compare, extrapolate};
-use crate::comparison::Comparison;
+use crate::comparison::{Comparison, EqualRanges};
 use crate::execute::event::Progress;
 use crate::execute::machine::CompareOrder;
 use crate::ports::Ports;
@@ -19,36 +20,58 @@ const REPORT_INTERVAL: SignedDuration = SignedDuration::from_secs(2);
 pub(in crate::execute::io) struct RunningComparison {
     /// The mutex is never locked. It keeps an operation `Sync`.
     future: Mutex<BoxFuture<'static, Comparison>>,
-    /// The number of ranges that were counted, and the number of all.
-    tally: Arc<Mutex<(usize, usize)>>,
+    tally: Arc<Mutex<Tally>>,
+    outbox: Outbox,
     began: Timestamp,
     next_report: Timestamp,
+}
+
+#[derive(Clone, Copy)]
+struct Tally {
+    counted: usize,
+    of: usize,
+    /// The ranges that had a good count already, and so have taken no time.
+    reused: Option<usize>,
 }
 
 impl RunningComparison {
     pub(in crate::execute::io) fn start(ports: &Ports, order: &CompareOrder) -> Self {
         let began = ports.clock.now();
-        let tally = Arc::new(Mutex::new((0, order.ranges)));
+        let tally = Arc::new(Mutex::new(Tally { counted: 0, of: order.ranges, reused: None }));
+        let outbox = Outbox::default();
 
-        let CompareOrder { gateway, effort, earlier, doubted, .. } = order.clone();
+        let CompareOrder { gateway, effort, earlier, counts, .. } = order.clone();
+        let keeper = Keeper::new(counts, outbox.clone());
         let ports = ports.clone();
         let shared_tally = tally.clone();
         let future = async move {
             let control = async { ports.control.clone() }.boxed();
-            let on_progress = &mut |counted, all| {
-                *shared_tally.lock().unwrap_or_else(PoisonError::into_inner) = (counted, all);
+            let on_progress = &mut |counted: usize, of| {
+                let mut tally = shared_tally.lock().unwrap_or_else(PoisonError::into_inner);
+                *tally = Tally { counted, of, reused: tally.reused.or(counted.checked_sub(1)) };
             };
             let earlier = earlier.as_deref();
-            Compare { ports: &ports, control, effort, earlier, doubted: &doubted, tables: None, on_progress }
-                .run_through(&gateway)
+            Compare { ports: &ports, control, effort, earlier, doubted: &[], tables: None, on_progress }
+                .run_through(&gateway, keeper)
                 .await
         };
-        Self { future: Mutex::new(future.boxed()), tally, began, next_report: later(began, REPORT_INTERVAL) }
+        Self {
+            future: Mutex::new(future.boxed()),
+            tally,
+            outbox,
+            began,
+            next_report: later(began, REPORT_INTERVAL),
+        }
     }
 
     /// Continues the comparison. The future may be dropped without a loss.
     pub(in crate::execute::io) async fn finish(&mut self) -> Comparison {
         self.future.get_mut().unwrap_or_else(PoisonError::into_inner).await
+    }
+
+    /// Returns the counts that are ready for the journal.
+    pub(in crate::execute::io) fn take_batches(&self) -> Vec<EqualRanges> {
+        self.outbox.take()
     }
 
     pub(in crate::execute::io) fn next_report(&self) -> Timestamp {
@@ -61,10 +84,11 @@ impl RunningComparison {
         }
         self.next_report = later(now, REPORT_INTERVAL);
 
-        let (counted, of) = *self.tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let Tally { counted, of, reused } = *self.tally.lock().unwrap_or_else(PoisonError::into_inner);
         let took = now.duration_since(self.began);
-        let is_under_way = 0 < counted && counted < of;
-        let eta = if is_under_way { extrapolate(took, counted, of - counted) } else { None };
+        let newly_counted = counted.saturating_sub(reused.unwrap_or_default());
+        let is_under_way = 0 < newly_counted && counted < of;
+        let eta = if is_under_way { extrapolate(took, newly_counted, of - counted) } else { None };
         Some(Progress::Comparing { counted, of, eta })
     }
 }

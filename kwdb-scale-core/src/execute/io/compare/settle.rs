@@ -14,7 +14,6 @@ use super::OnProgress;
 use super::aftermath::live_members;
 use super::count::Counter;
 use super::limit::{TimeLimit, until_deadline};
-use super::standings::Standing;
 use super::suspicion::{Suspicion, rounds_as_ranges};
 use super::view::View;
 use crate::comparison::{Counts, find_short, take_turns};
@@ -200,11 +199,11 @@ impl Settling<'_, '_> {
         let Some(suspicion) = self.counter.standings.suspicion_mut(range.range_id) else { return };
 
         match second {
-            Ok(second) => suspicion.note_round(find_short(range, first, &second), nodes, began),
+            Ok(second) => suspicion.note_round(find_short(range, first, &second), nodes.clone(), began),
             Err(_) => suspicion.note_failure(now),
         }
         if suspicion.is_refuted() {
-            self.counter.standings.set(range.range_id, Standing::Equal);
+            self.counter.note_equal(range, &nodes);
         }
     }
 

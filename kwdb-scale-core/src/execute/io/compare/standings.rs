@@ -26,6 +26,7 @@ pub(super) enum Skip {
     Quorum,
     Unsupported,
     TooFewReplicas,
+    Changed,
     NoTime,
 }
 
@@ -109,6 +110,18 @@ impl Standings {
     /// Does nothing for a range that has disappeared meanwhile.
     pub(super) fn set(&mut self, range: RangeId, standing: Standing) {
         self.by_range.entry(range).and_modify(|earlier| *earlier = standing);
+    }
+
+    pub(super) fn insert(&mut self, range: RangeId, standing: Standing) {
+        self.by_range.insert(range, standing);
+    }
+
+    pub(super) fn is_equal(&self, range: RangeId) -> bool {
+        matches!(self.get(range), Some(Standing::Equal))
+    }
+
+    pub(super) fn has_skipped(&self, skip: Skip) -> bool {
+        self.by_range.values().any(|standing| standing.why_not_compared() == Some(skip))
     }
 
     pub(super) fn is_doubted(&self, range: RangeId) -> bool {

@@ -7,6 +7,7 @@ use jiff::SignedDuration;
 use super::count::Counter;
 use super::limit::until_deadline;
 use super::standings::{Skip, Standing};
+use super::suspicion::Suspicion;
 use super::view::View;
 use crate::comparison::{Comparison, FailedCount, list_tables, series_ranges};
 use crate::fact::Fact;
@@ -31,6 +32,12 @@ pub(super) async fn sum_up(counter: Counter<'_>) -> Comparison {
         if let Standing::Differs(suspicion) = standing {
             comparison.short.extend(suspicion.confirmed().cloned());
             comparison.suspected.extend(suspicion.open().cloned());
+            if is_copy_at_fault(&counter, range, suspicion) {
+                comparison.short_copies.insert(range);
+            }
+        }
+        if matches!(standing, Standing::Skipped(Skip::Changed)) {
+            comparison.changed.push(range);
         }
         match standing.why_not_compared() {
             Some(skip) => *skipped.entry(skip).or_default() += 1,
@@ -61,6 +68,7 @@ pub(super) async fn sum_up(counter: Counter<'_>) -> Comparison {
     Comparison {
         failed,
         has_passing_gap: has_passing_gap(&counter, &skipped),
+        awaits_health: awaits_health(&counter, &skipped),
         crashes: counter.view.crashes,
         cut_short_by: counter.view.halted_by,
         fallen: counter.view.fallen,
@@ -70,20 +78,36 @@ pub(super) async fn sum_up(counter: Counter<'_>) -> Comparison {
     }
 }
 
+fn is_copy_at_fault(counter: &Counter<'_>, range: RangeId, suspicion: &Suspicion) -> bool {
+    let obs = &counter.view.obs;
+    let Some((keeper, range)) = counter.keeper.as_ref().zip(obs.range(range)) else { return false };
+
+    let short = Vec::from_iter(suspicion.confirmed().map(|replica| replica.node));
+    let is_settled = suspicion.open().next().is_none() && suspicion.counted.len() == range.replicas.len();
+    is_settled && keeper.blames_copy(range, obs, &short)
+}
+
 fn has_passing_gap(counter: &Counter<'_>, skipped: &BTreeMap<Skip, usize>) -> bool {
+    if skipped.contains_key(&Skip::Unsupported) {
+        return false;
+    }
+    counter.view.is_halted() || !skipped.keys().all(is_of_quorum) || awaits_health(counter, skipped)
+}
+
+fn awaits_health(counter: &Counter<'_>, skipped: &BTreeMap<Skip, usize>) -> bool {
     let Counter { view, gaps, .. } = counter;
     if skipped.contains_key(&Skip::Unsupported) {
         return false;
     }
 
-    let is_of_quorum = |skip: &Skip| matches!(skip, Skip::Quorum | Skip::TooFewReplicas);
-    if view.is_halted() || !gaps.absent.is_empty() || !skipped.keys().all(is_of_quorum) {
-        return true;
-    }
-
     // A node that a quorum needs can be counted once the ranges have all their replicas, unless those are few.
-    let has_spared_nodes = !skipped.is_empty() || !gaps.left_out.is_empty();
-    has_spared_nodes && !is_fully_replicated(&view.obs)
+    let has_spared_nodes = skipped.keys().any(is_of_quorum) || !gaps.left_out.is_empty();
+    let is_catching_up = skipped.contains_key(&Skip::Behind);
+    is_catching_up || !gaps.absent.is_empty() || (has_spared_nodes && !is_fully_replicated(&view.obs))
+}
+
+fn is_of_quorum(skip: &Skip) -> bool {
+    matches!(skip, Skip::Quorum | Skip::TooFewReplicas)
 }
 
 fn is_fully_replicated(obs: &Observation) -> bool {
@@ -134,6 +158,7 @@ fn explain(skip: Skip, failed: &[FailedCount], view: &View<'_>) -> String {
         Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",
         Skip::Unsupported => "that needs KWDB V3.0.1 or newer, and a source of facts that counts rows",
         Skip::TooFewReplicas => "they have fewer than two live replicas",
+        Skip::Changed => "KWDB is still moving or splitting them, so run status --rows when it has finished",
         Skip::NoTime => "the time did not allow it, so run status --rows to compare all",
     };
     reason.to_owned()

@@ -8,13 +8,15 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::aftermath::{self, Aftermath, Fall, is_draining};
 use super::limit::TimeLimit;
-use crate::comparison::{Crash, Effort, needed_for_quorum};
+use super::standings::Skip;
+use crate::comparison::{Crash, Effort, live_voters, needed_for_quorum};
 use crate::execute::io::perform::{LONGEST_ROUND_TRIP, without_round_trip};
 use crate::execute::io::survey::survey;
 use crate::observation::Observation;
 use crate::ports::Ports;
-use crate::rows::Query;
+use crate::rows::{Query, RangeRow};
 use crate::topology::{Address, NodeId, format_node_ids};
+use crate::util::time::later;
 
 const REPLICA_QUERIES: [Query; 4] = [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges];
 const WAS_SHUT_DOWN: &str = "began to shut down meanwhile";
@@ -63,9 +65,24 @@ impl<'a> View<'a> {
         self.watch.clone()
     }
 
-    /// A count can crash a damaged node, so it spares those that some range needs for its quorum.
-    pub(super) fn may_count(&self, node: NodeId) -> bool {
-        !self.effort.spares_quorum() || !self.needed_for_quorum.contains(&node)
+    pub(super) async fn sleep(&self, time: SignedDuration) {
+        self.ports.clock.sleep_until(later(self.now(), time)).await;
+    }
+
+    /// Returns the nodes whose replicas of a range can be counted. A count can crash a damaged node, so it spares
+    /// those that some range needs for its quorum.
+    pub(super) fn choose_nodes(&self, range: &RangeRow) -> Result<Vec<NodeId>, Skip> {
+        let mut nodes = live_voters(&self.obs, range);
+        if nodes.len() < 2 {
+            return Err(Skip::TooFewReplicas);
+        }
+        if self.effort.spares_quorum() {
+            nodes.retain(|node| !self.needed_for_quorum.contains(node));
+        }
+        if nodes.len() < 2 {
+            return Err(Skip::Quorum);
+        }
+        Ok(nodes)
     }
 
     pub(super) async fn measure_round_trip(&mut self, limit: &TimeLimit<'_>) {

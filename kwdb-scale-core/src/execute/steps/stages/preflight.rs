@@ -51,7 +51,7 @@ pub(in crate::execute) fn checks(state: &State) -> Checks {
         Step::ClearData { nodes, .. } => nodes.as_slice(),
         _ => &[],
     });
-    let rows = state.comparisons.result(Occasion::Start).cloned();
+    let rows = state.comparisons.latest().filter(|_| state.comparisons.has_proof()).as_deref().cloned();
     Checks { when: When::Start, request, stopped: cleared.copied().collect(), rows }
 }
 
@@ -78,8 +78,8 @@ pub(in crate::execute) fn build_poll(state: &State, checks: Checks, at: Timestam
 /// Passes if the cluster still matches the plan and no check refuses. `polls` counts the attempts that have
 /// failed, because a mismatch may be brief.
 pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
-    if let Some(stop) = rows::stop_if_proof_is_void(ctx) {
-        return stop;
+    if let Some(verdict) = rows::compare_if_member_fell(ctx) {
+        return verdict;
     }
 
     let answered = gateway_views(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
@@ -92,31 +92,26 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     let Some(assessment) = ctx.assessment.take() else { return Verdict::Again };
     let now = Fingerprint::of(ctx.obs, &[]);
     let mut drift = plan.fingerprint.drift(&now);
-    drift.extend(drift_from_restarts(&plan, ctx.obs));
+    // A comparison can take hours, so it survives a restart of each member.
+    if ctx.state.comparisons.latest().is_none() && ctx.state.ledger.counts.is_empty() {
+        drift.extend(drift_from_restarts(&plan, ctx.obs));
+    }
     let refusing: Vec<&Finding> = assessment.refusals().collect();
     let changed_old_data = changes_in_old_data(&plan, ctx.obs);
     let is_as_planned = drift.is_empty() && changed_old_data.is_empty() && assessment.change == plan.change;
     let refusals: Vec<String> = refusing.iter().map(ToString::to_string).chain(changed_old_data).collect();
     if is_as_planned && refusals.is_empty() {
-        schedule_comparison(ctx, &plan);
-        if ctx.state.is_comparison_due() {
-            return Verdict::Again;
-        }
-
-        let mut outcome = String::from("the cluster is as it was when the plan was made");
-        if ctx.state.comparisons.wanted() == Some(Occasion::Start) {
-            outcome.push_str("; its rows are not compared yet, so a resume compares them before any change");
-        }
-
-        ctx.state.comparisons.allow_copying();
-        return admit(ctx, outcome);
+        return compare_or_admit(ctx, &plan);
     }
 
     // The rows are compared only once, so another poll would not change their refusal.
     if let Some(refusal) =
         refusing.iter().find(|finding| comparison::CHECKS.contains(&finding.check.as_str()))
     {
-        return rows::refuse(ctx, refusal, refusals);
+        for warning in ctx.state.ledger.short_replica_warnings() {
+            ctx.warn_without_note(warning);
+        }
+        return Verdict::Stop(rows::stops::for_refusal(ctx.state, refusal, refusals));
     }
 
     if is_as_planned && let Some(wait) = rows::wait_to_keep_proof(ctx, &assessment) {
@@ -126,8 +121,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         }
 
         // Only an admitted operation can pause. Its checks have passed before the comparison.
-        ctx.state.comparisons.abandon_proof();
-        return admit(ctx, "the pause has ended the wait, so a resume compares the rows again".to_owned());
+        return admit(ctx, "the pause has ended the wait, so a resume checks again".to_owned());
     }
 
     // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds.
@@ -162,22 +156,28 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
 
 fn admit(ctx: &mut Ctx<'_>, outcome: String) -> Verdict {
     crate::execute::steps::workload::streams::record_gaps(ctx);
+    ctx.state.comparisons.end_hold();
     ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
     Verdict::Done(outcome)
 }
 
-/// Chooses when to look for short replicas, by comparing the rows of time-series replicas. That is usually
-/// before the first step, and never if the change copies no time-series data. A repair has compared them when
-/// it was planned. A take-over compares them later, when its guard allows it.
-fn schedule_comparison(ctx: &mut Ctx<'_>, plan: &Plan) {
-    let goal = &plan.request.operation;
+/// Compares the rows before the first step, so that a short replica can still refuse the change. A repair and a
+/// take-over must not wait for that.
+fn compare_or_admit(ctx: &mut Ctx<'_>, plan: &Plan) -> Verdict {
     if !copies_series(ctx.obs, &plan.change) {
         ctx.state.comparisons.skip_all();
-    } else if goal.takes_over() {
-        ctx.state.comparisons.want(Occasion::Midway);
-    } else if !goal.is_repair() {
-        ctx.state.comparisons.want(Occasion::Start);
     }
+
+    let mut outcome = String::from("the cluster is as it was when the plan was made");
+    let must_compare = rows::is_due_before_move(ctx.state, ctx.obs) && !plan.request.operation.takes_over();
+    if must_compare && !ctx.state.comparisons.has_proof() {
+        if !ctx.state.ending.is_pausing() {
+            return Verdict::Compare(Occasion::Move);
+        }
+        outcome
+            .push_str("; its rows are not all compared yet, so a resume compares the rest before any change");
+    }
+    admit(ctx, outcome)
 }
 
 /// Returns how many polls must find a mismatch. Accepts fewer polls if they are slow, so that the refusal

@@ -1,12 +1,12 @@
-//! Checks that the remaining members can still take over, before a new mark if the operation was resumed or
-//! the members have changed. Before a new mark or join, it also [compares the rows](super::rows).
+//! Checks that the remaining members can still take over, before a new mark in a later round, after a
+//! resume, or if the members have changed. Before a new mark or join, it also [compares the rows](super::rows).
 //!
 //! Other operations may have removed members, and disks may have filled, since the preflight.
 
 use super::rows;
 use crate::assess::When;
 use crate::execute::event::Checks;
-use crate::execute::state::State;
+use crate::execute::state::{Occasion, State};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::journal::StopReason;
@@ -25,18 +25,18 @@ pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[No
         return false;
     }
 
-    state.clearance.is_recheck_due(&state.unmarked_by_others(obs)) || rows::must_be_compared(state)
+    state.clearance.is_recheck_due(&state.unmarked_by_others(obs)) || rows::is_due_before_move(state, obs)
 }
 
 /// Returns the checks before a join, or for removing the nodes that leave next and are not marked yet.
 pub(in crate::execute) fn checks(state: &State) -> Checks {
     if precedes_join(state) {
-        return rows::checks(state, When::Copy, state.ledger.rest_of_plan());
+        return Checks::new(When::Copy, state.ledger.rest_of_plan());
     }
 
     let mut nodes = state.ledger.leaving_next();
     nodes.retain(|node| !state.roster.is_marked(*node));
-    rows::checks(state, When::Mark, state.ledger.removal_of(nodes))
+    Checks::new(When::Mark, state.ledger.removal_of(nodes))
 }
 
 fn precedes_join(state: &State) -> bool {
@@ -51,16 +51,18 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     }
 
     let Some(assessment) = ctx.assessment.take() else { return Verdict::Again };
-    if let Some(verdict) = rows::judge_proof(ctx, &assessment) {
+    if let Some(verdict) =
+        rows::compare_if_member_fell(ctx).or_else(|| rows::wait_to_keep_proof(ctx, &assessment))
+    {
         return verdict;
     }
 
     let refusals = Vec::from_iter(assessment.refusals());
     let Some(first) = refusals.first() else {
-        if let Some(waiting) = rows::await_comparison(ctx, &assessment) {
-            return waiting;
+        if rows::is_due_before_move(ctx.state, obs) {
+            return Verdict::Compare(Occasion::Move);
         }
-        ctx.state.comparisons.allow_copying();
+        ctx.state.comparisons.end_hold();
         if precedes_join(ctx.state) {
             return Verdict::Done("no short replica keeps the node from joining".to_owned());
         }
@@ -73,9 +75,10 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     if *polls < POLLS_TO_STOP {
         return Verdict::Wait(format!("the checks to pass: {}", first.message));
     }
+    let what = if precedes_join(ctx.state) { "started" } else { "marked" };
     Verdict::stop_with(
         StopReason::GateClosed,
-        format!("the cluster has changed since the plan was made, so no node was marked: {}", first.message),
+        format!("the cluster has changed since the plan was made, so no node was {what}: {}", first.message),
         refusals.iter().map(ToString::to_string).collect(),
         vec!["undo the operation, or fix the listed problems and then resume".to_owned()],
     )

@@ -13,7 +13,7 @@ use super::undo;
 use crate::assess::{Finding, When};
 use crate::execute::event::{Checks, Look};
 use crate::execute::state::work::Work;
-use crate::execute::state::{Stage, State};
+use crate::execute::state::{Occasion, Stage, State};
 use crate::execute::steps::restore_setting::ensure_restored;
 use crate::execute::steps::set_setting::ensure_set;
 use crate::execute::steps::vocabulary::setting::{current_value, queries, unless_done};
@@ -31,7 +31,8 @@ use crate::util::time::later;
 
 /// Returns `true` if the operation can be suspended instead of following `verdict`, if the guard allows it.
 pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
-    if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend)
+    if !state.ledger.admitted
+        || matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend)
         || state.hooks.current().is_some()
     {
         return false;
@@ -43,7 +44,7 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
         Verdict::Stop(_) if state.is_guarding() && state.ledger.has_recommission_failed() => return false,
         // An operation whose node was recommissioned can only be undone.
         Verdict::Stop(stopped) => return stopped.reason != StopReason::Recommissioned,
-        Verdict::Act(Act::Mark { .. }) => return true,
+        Verdict::Act(Act::Mark { .. }) | Verdict::Compare(_) => return true,
         _ if is_proving_empty(state, at) => return false,
         _ if state.stage != Stage::Step => return true,
         _ => {}
@@ -156,12 +157,12 @@ fn is_seen_down(views: &[GatewayView<'_>], node: NodeId) -> bool {
 fn checks(state: &State) -> Option<Checks> {
     let ledger = &state.ledger;
     if let Some(removal) = ledger.next_removal() {
-        return Some(rows::checks(state, When::Start, removal));
+        return Some(Checks::new(When::Start, removal));
     }
 
     let mut ahead = ledger.plan.steps.iter().skip(ledger.cursor);
     let copies = ahead.any(|step| matches!(step, Step::Join { .. } | Step::AwaitBalance | Step::Mark { .. }));
-    copies.then(|| rows::checks(state, When::Copy, ledger.rest_of_plan()))
+    copies.then(|| Checks::new(When::Copy, ledger.rest_of_plan()))
 }
 
 pub(in crate::execute) fn build_continuation_poll(state: &State, is_checked: bool, at: Timestamp) -> Look {
@@ -223,11 +224,13 @@ fn await_passing_checks(ctx: &mut Ctx<'_>, polls: &mut u32) -> Option<Verdict> {
     if is_still_marked(ctx) {
         return None;
     }
-    if let Some(verdict) = rows::judge_proof(ctx, &assessment) {
+    if let Some(verdict) =
+        rows::compare_if_member_fell(ctx).or_else(|| rows::wait_to_keep_proof(ctx, &assessment))
+    {
         return Some(verdict);
     }
     let Some(first_refusal) = assessment.refusals().next() else {
-        return rows::await_comparison(ctx, &assessment);
+        return rows::is_due_before_move(ctx.state, ctx.obs).then_some(Verdict::Compare(Occasion::Move));
     };
 
     *polls += 1;

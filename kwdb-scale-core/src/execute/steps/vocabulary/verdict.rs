@@ -9,7 +9,7 @@ use crate::assess::Assessment;
 use crate::details::Details;
 use crate::execute::event::{Looked, Progress, WaitReason};
 use crate::execute::moves::requests::Sender;
-use crate::execute::state::State;
+use crate::execute::state::{Occasion, State};
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::host_facts::HostFacts;
@@ -38,6 +38,8 @@ pub(in crate::execute) enum Verdict {
     /// action.
     Unfit(Vec<String>),
     Act(Act),
+    /// Give every time-series range a good count, and then come back.
+    Compare(Occasion),
     /// Start a hook, and poll again.
     StartHook(Hook, NodeId),
     /// Wait until the running hook has ended.

@@ -81,6 +81,7 @@ fn check_request(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
         | Act::RestoreSetting { .. }
         | Act::WriteStartMode { .. }
         | Act::Enable { .. }
+        | Act::Recopy { .. }
         | Act::Install { .. }
         | Act::Certify { .. }
         | Act::RestoreCertificates { .. }

@@ -78,6 +78,8 @@ pub(in crate::execute) fn act_deadline(state: &State, act: &Act) -> SignedDurati
         Act::Certify { .. } | Act::RestoreCertificates { .. } | Act::CleanCertificates { .. } => {
             certify_deadline(&state.ledger)
         }
+        // The call lasts as long as the copy. If that is too long, the next try only drops the replica.
+        Act::Recopy { .. } => policy.act_deadline.saturating_mul(4),
         _ => policy.act_deadline,
     }
 }

@@ -1,0 +1,96 @@
+//! Decides when an operation compares the rows of time-series replicas.
+//!
+//! It counts whatever has no [good count](crate::comparison::EqualRanges): before it lets data move, before each
+//! further round, and before it ends. Each of these moments enters the same [stage](prove). While data moves, it
+//! also samples the replicas that have arrived.
+
+mod cure;
+pub(in crate::execute) mod prove;
+pub(in crate::execute) mod stops;
+
+use crate::assess::{Assessment, Finding};
+use crate::comparison::Effort;
+use crate::execute::state::{Occasion, Stage, State};
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
+use crate::observation::Observation;
+use crate::plan::Step;
+use crate::words::in_words;
+
+/// Returns `true` if the current step must wait for a comparison.
+pub(in crate::execute) fn is_due(state: &State, obs: &Observation) -> bool {
+    let State { comparisons, ledger, .. } = state;
+    let is_proven = comparisons.has_proof_for(&ledger.plan.steps, ledger.cursor)
+        && comparisons.find_fallen(obs).is_empty();
+    comparisons.are_needed() && !is_proven
+}
+
+/// Returns `true` if the next mark or join must wait for a comparison. That of a repair never does.
+pub(in crate::execute) fn is_due_before_move(state: &State, obs: &Observation) -> bool {
+    is_due(state, obs) && !state.is_repair()
+}
+
+/// Compares again at once if a member has gone down or restarted while the checks follow a comparison. They would
+/// refuse the change for that member, and the comparison waits for it.
+pub(super) fn compare_if_member_fell(ctx: &Ctx<'_>) -> Option<Verdict> {
+    let comparisons = &ctx.state.comparisons;
+    let has_fallen = comparisons.hold().is_some() && !comparisons.find_fallen(ctx.obs).is_empty();
+    (has_fallen && !ctx.state.ending.is_pausing()).then_some(Verdict::Compare(Occasion::Move))
+}
+
+/// Waits for refusals that may pass, such as a job, because they have come up during a comparison that may have
+/// taken hours. Returns `None` if there was none, or if there is no hope.
+pub(super) fn wait_to_keep_proof(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
+    let hold = ctx.state.comparisons.hold()?;
+    let first = assessment.refusals().next()?;
+    if !hold.lasts_at(ctx.at) || !assessment.refusals().all(Finding::may_pass) {
+        return None;
+    }
+
+    ctx.note(format!(
+        "the rows are compared, but the check {} refuses now; waiting for up to {}, so that they need not be \
+         compared again",
+        first.check,
+        in_words(hold.length)
+    ));
+    // KWDB may move ranges meanwhile.
+    ctx.state.comparisons.outdate_proof();
+    // This wait has its own limit, which may be longer than that of the stage.
+    ctx.state.timers.restart(ctx.at);
+    Some(Verdict::Wait(format!("the checks to pass: {}", first.message)))
+}
+
+/// Samples the replicas that have arrived while the step waits for more, because clients miss rows while a short
+/// one has the lease. Returns the step's `verdict`, unless such a replica needs a cure first.
+pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) -> Verdict {
+    let state = &mut *ctx.state;
+    let occasion = match state.current_step() {
+        Some(Step::AwaitEmpty { .. }) => Occasion::Midway,
+        // Unlike the emptying of a node, balancing can be stopped until all ranges are proven.
+        Some(Step::AwaitBalance) => Occasion::Move,
+        _ => return verdict,
+    };
+    let is_watched = state.is_guarding() || state.guard.is_recommissioned();
+    if state.stage != Stage::Step || is_watched || !matches!(verdict, Verdict::Moving(_)) {
+        return verdict;
+    }
+
+    if let Some((sample, _)) = state.comparisons.unjudged() {
+        if !sample.short.is_empty() && !state.ledger.is_cure_of(&sample.short) {
+            return Verdict::Compare(occasion);
+        }
+        state.comparisons.put_result_aside();
+    }
+
+    let may_count =
+        !state.is_repair() && !state.ledger.ignores_short_replicas() && state.ledger.crashes.is_empty();
+    if may_count && state.comparisons.is_midway_due(ctx.at) {
+        state.comparisons.want(Effort::Midway);
+    }
+    verdict
+}
+
+/// Proves the rows before a wait for balance, if balancing is off until they are.
+pub(in crate::execute) fn compare_if_balancing_waits(ctx: &Ctx<'_>) -> Option<Verdict> {
+    let is_held = ctx.state.ledger.holds_balancing_for_rows() && is_due(ctx.state, ctx.obs);
+    is_held.then_some(Verdict::Compare(Occasion::Move))
+}

@@ -1,0 +1,73 @@
+//! Invariant 21: an operation leaves no short copy behind, and spreads none.
+
+use kwdb_scale::core::journal::{Act, Record};
+use kwdb_scale::core::plan::Step;
+use kwdb_scale::core::topology::RangeId;
+use kwdb_scale::{End, NodeId};
+
+use crate::outcomes::Outcome;
+use crate::probe::Probe;
+
+/// What the model showed during the current run. A power cut makes the run forget it.
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    /// The ranges without a complete replica, if no other replica was short when the run began.
+    lost_at_start: Option<Vec<RangeId>>,
+    /// The replicas that were short when the last step began.
+    short_before_end: Vec<(RangeId, NodeId)>,
+}
+
+impl Copies {
+    pub(crate) fn forget_run(&mut self) {
+        *self = Self::default();
+    }
+}
+
+impl Probe {
+    pub(crate) fn check_copies(&self, entry: &Record) {
+        let operation = self.record().running().clone();
+        let goal = operation.ledger.goal();
+        if goal.is_repair() || goal.accepts("replica-rows") {
+            return self.record().copies.forget_run();
+        }
+
+        let short = self.world.cluster().short_replicas();
+        let lost = self.world.cluster().ranges_without_complete_replica();
+        match entry {
+            _ if matches!(entry, Record::Begun { .. }) || entry.resumes() => {
+                let is_whole = short.iter().all(|(range, _)| lost.contains(range));
+                self.record().copies =
+                    Copies { lost_at_start: is_whole.then_some(lost), ..Copies::default() };
+            }
+            Record::StepDone { .. } if matches!(operation.step(), Some(Step::Verify { .. })) => {
+                self.record().copies.short_before_end = short;
+            }
+            Record::Intent { act: Act::Recopy { range, from, .. }, .. } => {
+                self.record().outcomes.push(Outcome::ShortCopyCured);
+                self.record().copies.short_before_end.retain(|replica| *replica != (*range, *from));
+            }
+            Record::Ended { end } => self.check_copies_at_end(end, &short, &lost),
+            _ => {}
+        }
+    }
+
+    fn check_copies_at_end(&self, end: &End, short: &[(RangeId, NodeId)], lost: &[RangeId]) {
+        let Copies { lost_at_start, short_before_end } = std::mem::take(&mut self.record().copies);
+        let Some(lost_at_start) = lost_at_start else { return };
+
+        if let Some(range) = lost.iter().find(|range| !lost_at_start.contains(range)) {
+            self.fail(format!("21: {range} has lost its last complete replica"));
+        }
+
+        // While a member is down, a count spares the others for their quorum.
+        let may_count = self.nodes().iter().all(|node| !node.is_dead());
+        let mut left =
+            short_before_end.iter().filter(|replica| short.contains(replica) && !lost.contains(&replica.0));
+        if matches!(end, End::Done(_))
+            && may_count
+            && let Some((range, node)) = left.next()
+        {
+            self.fail(format!("21: a change is done, although {node} lacks rows of {range}"));
+        }
+    }
+}
