@@ -13,20 +13,13 @@ use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::StoreId;
 
 use super::cluster::{Cluster, Event};
-use super::state::{Change, Range};
+use super::state::{Change, Range, Shortfall};
 
 /// The time from the move of a lease until the leader has followed it. The old leader hands over once the new
 /// holder has its whole log, and otherwise tries again at its next tick (`maybeTransferRaftLeadership`).
 const LEADER_DELAY: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
 /// The time from the promotion of a learner until the second copy has emptied it.
 const SECOND_COPY_DELAY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(300));
-
-/// What becomes of the rows of a second copy.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Shortfall {
-    RowsWait,
-    ForGood,
-}
 
 impl Cluster {
     /// Makes the next `count` time-series copies that succeed arrive short for good, in place of any earlier

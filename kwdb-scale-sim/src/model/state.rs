@@ -8,7 +8,6 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, Locality, NodeId, StartMode, StoreId};
 
 use super::network::StaleGossip;
-use super::short_copies::Shortfall;
 use super::time::Nanos;
 use super::types::{NodeStart, Phase};
 
@@ -346,4 +345,11 @@ pub(crate) struct Table {
     pub(crate) count_time: Nanos,
     /// The time for a copy of one range, besides that for its bytes.
     pub(crate) copy_time: Nanos,
+}
+
+/// What becomes of the rows of a second copy.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Shortfall {
+    RowsWait,
+    ForGood,
 }
