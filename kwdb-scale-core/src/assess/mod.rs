@@ -4,6 +4,7 @@
 //! the [`catalogue`] on it. Both are pure: the same observation, request and policy give the same findings in
 //! the same order.
 
+mod batches;
 mod candidate;
 mod checks;
 mod choice;
@@ -25,6 +26,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use batches::{AT_ONCE_CHECK, most_at_once};
 use checks::Subject;
 #[doc(hidden)]
 pub use checks::survives_loss_of_a_zone;
@@ -45,7 +47,7 @@ pub use remedy::Remedy;
 pub use resolve::{for_observation, resolve};
 pub use risk::{NotAcceptable, Risk};
 use rounds::RoundFindings;
-pub(crate) use rounds::{AT_ONCE_CHECK, Round, leaving_first, most_at_once, rounds};
+pub(crate) use rounds::{Round, leaving_first, rounds};
 pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_node};
 
 use crate::comparison::Comparison;

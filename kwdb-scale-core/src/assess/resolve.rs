@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use super::batches::in_batches;
 use super::remedy::{AWAIT_REPAIR, cure_for_empty};
-use super::rounds::in_batches;
 use super::{Change, Choice, Finding, Remedy, Retry, Severity};
 use crate::details::Details;
 use crate::fact::Fact;

@@ -3,7 +3,7 @@
 use super::Problem;
 use super::authority::creates_certificates;
 use super::holders::model_of;
-use crate::assess::rounds::exceeded_limit;
+use crate::assess::batches::exceeded_limit;
 use crate::assess::{AT_ONCE_CHECK, Context, Member, Round, rounds};
 use crate::host_facts::HostFacts;
 use crate::topology::HostName;

@@ -1,6 +1,5 @@
 //! The order in which nodes join and leave.
 
-mod batches;
 mod findings;
 mod pairs;
 mod placement;
@@ -8,8 +7,6 @@ mod projection;
 
 use std::collections::BTreeSet;
 
-pub(crate) use batches::{AT_ONCE_CHECK, most_at_once};
-pub(super) use batches::{exceeded_limit, in_batches};
 pub(super) use findings::RoundFindings;
 pub(super) use pairs::pair_by_locality;
 

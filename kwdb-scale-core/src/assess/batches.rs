@@ -19,7 +19,7 @@ pub(crate) const AT_ONCE_CHECK: &str = "nodes-at-once";
 const WITNESSES: usize = 2;
 
 /// Returns how many nodes may join or leave together, if `change` has more than that.
-pub(in crate::assess) fn exceeded_limit(obs: &Observation, change: &Change) -> Option<usize> {
+pub(super) fn exceeded_limit(obs: &Observation, change: &Change) -> Option<usize> {
     if !Capabilities::of(obs.version().known().copied()).counts_rows || !copies_series(obs, change) {
         return None;
     }
@@ -42,11 +42,7 @@ pub(crate) fn most_at_once(obs: &Observation, request: &Request, change: &Change
 
 /// Returns a request for the same `change` whose nodes leave in batches that are small enough. Returns `None` if
 /// `request` needs no such change.
-pub(in crate::assess) fn in_batches(
-    obs: &Observation,
-    request: &Request,
-    change: &Change,
-) -> Option<Request> {
+pub(super) fn in_batches(obs: &Observation, request: &Request, change: &Change) -> Option<Request> {
     let limit = most_at_once(obs, request, change)?;
     let asked = request.at_a_time(change.remove.len());
     let needs_rounds =
