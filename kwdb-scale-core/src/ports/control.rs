@@ -242,7 +242,8 @@ pub trait SettingsControl: Debug + Send + Sync {
     /// Runs `relocate_range`, which moves the replica of `range` on `from` to `to`, and waits at most `deadline`
     /// for the copy. If `to` already has a replica, it only drops that of `from`, and KWDB adds another later.
     ///
-    /// KWDB takes the id of `to` for the id of its store, so call this only if the two are equal. It first
+    /// KWDB takes `to` for the id of a store. If that store's node has another id, a move fails after it has
+    /// happened, and a drop only fails. KWDB first
     /// removes the range's learners, can drop a replica whose node does not answer, and ends by giving the
     /// lease to a random replica (`RelocateRange`, sql/planner.go).
     ///
