@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::{SAMPLES, journals, plan_of, sample, samples};
 use crate::support::Case;
 
+/// Every plan is written back byte for byte. Its id is the hash of its JSON, and consent contains that id.
 pub(crate) fn plans_keep_every_field_and_their_id(_: &Case) {
     for (path, text) in samples("plan-") {
         let path = path.display();
@@ -82,7 +83,7 @@ pub(crate) fn old_plan_keeps_its_consent_token(_: &Case) {
 }
 
 /// Some files omit values that are at their default, so the defaults must never change. The literals have no
-/// `..` on purpose: a new field would break users' code, and must fail to compile here too.
+/// `..` on purpose, so that the default of a new field is fixed here too.
 pub(crate) fn omitted_fields_keep_their_defaults(_: &Case) {
     let plan = Plan::from_json(&sample("c5fa08c/memory/plan-replace.json")).unwrap();
 
@@ -166,6 +167,7 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
         ("10165116/lab/killed", &["cut_off"], "cut off"),
         ("d7bd26a4/lab/killed", &["cut_off"], "cut off"),
         ("0139a56a/lab/killed", &["cut_off"], "cut off"),
+        ("ba34f7d2/lab/killed", &["cut_off"], "cut off"),
         ("4ed72f8/lab/paused", &["stopped", "done", "done"], "scale-in of n5 (node 5): paused"),
     ] {
         let cluster = format!("{copy_dir}/compat/{lab}/cluster.toml");

@@ -157,7 +157,10 @@ fn assert_ended(world: &World, plan: &Plan, records: &[JournalRecord], end: &End
     };
     assert!(is_expected, "{at}: {end:?}");
 
-    let via = &plan.gateways[0].address;
+    // A one-by-one replacement may have removed every gateway of its plan.
+    let gateways = plan.gateways.iter().map(|gateway| &gateway.address);
+    let new_nodes = plan.change.add.iter().map(|host| &plan.request.inventory.hosts[host].address);
+    let via = gateways.chain(new_nodes).find(|address| world.cluster().listening(address)).unwrap();
     let nodes: Vec<NodeId> = plan.leaving.iter().map(|l| l.node).collect();
     let status = world.cluster().decommission_status(via, &nodes).unwrap();
     for (leaving, status) in plan.leaving.iter().zip(status) {
