@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Gateway, PortError, PortErrorKind, PortState, ProcessState};
@@ -251,6 +252,18 @@ pub trait NodeLifecycle: Debug + Send + Sync {
             return inner.log_end(host).await;
         }
         Ok(Vec::new())
+    }
+
+    /// Returns `true` if the host of the node at the RPC address `node` shows that its process received a signal
+    /// to shut down. `started_at` names that process by its start, as the cluster reported it, because another
+    /// may run by now. Read-only.
+    ///
+    /// `false` proves nothing: the host may be unknown, or its log gone. The default returns `false`.
+    async fn was_asked_to_stop(&self, node: &Address, started_at: Timestamp) -> Result<bool, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.was_asked_to_stop(node, started_at).await;
+        }
+        Ok(false)
     }
 
     /// Moves directories aside or deletes their contents, and returns a one-line summary. Clears only

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::installation::{InstallHost, Installation};
 use kwdb_scale_core::ports::{
@@ -364,6 +365,10 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
 
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
         self.inner.log_end(host).await
+    }
+
+    async fn was_asked_to_stop(&self, node: &Address, started_at: Timestamp) -> Result<bool, PortError> {
+        self.inner.was_asked_to_stop(node, started_at).await
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {

@@ -516,6 +516,14 @@ impl NodeLifecycle for SimLifecycle {
         })
     }
 
+    async fn was_asked_to_stop(&self, node: &Address, started_at: Timestamp) -> Result<bool, PortError> {
+        let host = self.world().hosts().into_iter().find(|host| host.address == *node);
+        let Some(host) = host else { return Ok(false) };
+
+        self.world().connect_to_host(&host.name).await?;
+        Ok(self.world().cluster().signalled.contains(&(host.address, started_at)))
+    }
+
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let host = self.world().connect_to_host(&job.host).await?;
         self.world().advance(CALL_DURATION);

@@ -114,6 +114,8 @@ pub struct Cluster {
     pub(crate) abandoned: std::collections::BTreeMap<u64, Nanos>,
     /// See [`shorten_next_copies`](Self::shorten_next_copies).
     pub(crate) copies_to_shorten: usize,
+    /// The address and the start of each node process that has received SIGTERM.
+    pub(crate) signalled: Vec<(Address, Timestamp)>,
     /// The time and the range of each row in `system.rangelog`, oldest first.
     pub(crate) range_log: Vec<(Nanos, RangeId)>,
     /// The ranges in which a scanner has found no work, since the last change that could give them some. Most
@@ -164,6 +166,7 @@ impl Cluster {
             weakened: BTreeMap::new(),
             abandoned: Default::default(),
             copies_to_shorten: 0,
+            signalled: Vec::new(),
             range_log: Vec::new(),
             at_rest: Vec::new(),
             config,

@@ -184,6 +184,7 @@ impl Cluster {
     /// lack a quorum. Returns `true` if a process was running there.
     pub fn stop_node(&mut self, address: &Address) -> bool {
         let Some(process) = self.running_process(address) else { return false };
+        self.log_signal(process);
         if self.is_working_node(process) {
             self.begin_drain(process);
             self.schedule_after(
@@ -195,6 +196,22 @@ impl Cluster {
             self.exit(process, 0, String::new());
         }
         true
+    }
+
+    /// Sends SIGTERM twice, as the unit of KWDB's installer does. The node exits at once, without a drain.
+    /// Returns `true` if a process was running there.
+    pub fn stop_node_at_once(&mut self, address: &Address) -> bool {
+        let Some(process) = self.running_process(address) else { return false };
+        self.log_signal(process);
+        // A shell reports SIGTERM as 128 + 15.
+        self.exit(process, 143, "Terminated".to_owned());
+        true
+    }
+
+    fn log_signal(&mut self, process: usize) {
+        if let Some(member) = self.node_run_by(process).and_then(|node| self.member(node)) {
+            self.signalled.push((member.address.clone(), self.timestamp_in_micros(member.started_at)));
+        }
     }
 
     /// Sends SIGHUP, which makes a node reload its certificates.

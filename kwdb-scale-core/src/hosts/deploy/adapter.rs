@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use jiff::Timestamp;
 
 use super::host::DeployHost;
 use super::look::{self, Installation};
@@ -252,6 +253,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
 
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
         self.machines.log_end(host).await
+    }
+
+    async fn was_asked_to_stop(&self, node: &Address, started_at: Timestamp) -> Result<bool, PortError> {
+        self.machines.was_asked_to_stop(node, started_at).await
     }
 
     /// Clears the old data of a host. A host without `deploy.sh` is left to the kwbase adapter. On a host

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 
 use super::authority::Authority;
 use super::cluster_name::ClusterName;
@@ -669,6 +670,11 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
         self.read_log(self.require_host(host)?).await
+    }
+
+    async fn was_asked_to_stop(&self, node: &Address, started_at: Timestamp) -> Result<bool, PortError> {
+        let Some(host) = self.host_at(node) else { return Ok(false) };
+        self.has_logged_signal(host, started_at).await
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {

@@ -14,7 +14,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     /// Returns an excerpt of KWDB's log file. If the node ended before it wrote one, returns an excerpt of
     /// what it printed instead.
     pub(super) async fn read_log(&self, host: &KwbaseHost) -> Result<Vec<String>, PortError> {
-        let line = host.script("log", tail_argv(log_file(host)));
+        let line = host.script("log", tail_argv(format!("{}/kwbase.log", log_directory(host))));
         // This fails if the command runs in the node's container, and that has exited.
         if let Ok(log) = self.run(host, &line, READ_TIMEOUT).await
             && !log.stdout.trim().is_empty()
@@ -32,14 +32,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 }
 
-/// Returns the path of KWDB's log, which is in `--log-dir` or else in the first store.
-fn log_file(host: &KwbaseHost) -> String {
+/// Returns the directory of KWDB's logs, which is `--log-dir` or else in the first store.
+pub(super) fn log_directory(host: &KwbaseHost) -> String {
     if let Some(directory) = host.extra_flags.iter().find_map(|flag| flag.strip_prefix("--log-dir=")) {
-        return format!("{directory}/kwbase.log");
+        return directory.to_owned();
     }
 
     let store = host.stores.first().map_or("", |store| &store.path);
-    format!("{store}/logs/kwbase.log")
+    format!("{store}/logs")
 }
 
 fn tail_argv(file: String) -> [String; 5] {

@@ -30,6 +30,7 @@ mod log;
 mod names;
 mod running;
 pub(crate) mod search;
+mod signals;
 mod start;
 mod start_mode;
 mod stop;
