@@ -18,6 +18,7 @@ mod memory_gone;
 mod memory_kwbase;
 mod memory_operations;
 mod memory_pace;
+mod memory_shutdowns;
 mod model_cli;
 mod model_copies;
 mod model_links;

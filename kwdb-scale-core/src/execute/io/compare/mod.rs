@@ -16,6 +16,7 @@ mod limit;
 mod pass;
 mod running;
 mod settle;
+mod shutdown;
 mod standings;
 mod summary;
 mod suspicion;

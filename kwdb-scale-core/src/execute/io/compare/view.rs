@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::aftermath::{self, Aftermath, Fall, is_draining};
 use super::limit::TimeLimit;
+use super::shutdown::without_requested_stops;
 use super::standings::Skip;
 use crate::comparison::{Crash, Effort, live_voters, needed_for_quorum};
 use crate::execute::io::perform::{LONGEST_ROUND_TRIP, without_round_trip};
@@ -116,16 +117,17 @@ impl<'a> View<'a> {
         match aftermath::watch(self.ports, &self.obs, counted, self.effort).await {
             Aftermath::Unharmed { gateway } => self.obs.gateway = gateway,
             Aftermath::Drained(nodes) => self.halt_for(nodes, WAS_SHUT_DOWN),
-            Aftermath::WentDown(nodes) => self.halt_for_crashes(nodes),
+            Aftermath::WentDown(nodes) => self.halt_for_crashes(nodes).await,
             Aftermath::Unknown => {
                 self.halt(format!("{} did not all answer after a count", format_node_ids(counted)));
             }
         }
     }
 
-    /// Blames the count for each of the `nodes` that is not known to have drained first.
-    fn halt_for_crashes(&mut self, nodes: Vec<NodeId>) {
-        let crashed = Vec::from_iter(nodes.iter().copied().filter(|node| !self.has_drained(*node)));
+    /// Blames the count for each of the `nodes` that is not known to have drained first, or to have been told to stop.
+    async fn halt_for_crashes(&mut self, nodes: Vec<NodeId>) {
+        let undrained = Vec::from_iter(nodes.iter().copied().filter(|node| !self.has_drained(*node)));
+        let crashed = without_requested_stops(self.ports, &self.obs, undrained).await;
 
         if crashed.is_empty() {
             return self.halt_for(nodes, WAS_SHUT_DOWN);
