@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 
-use crate::comparison::Comparison;
+use crate::comparison::{Comparison, Crash};
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
@@ -61,6 +61,13 @@ pub struct Details {
     /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.
     /// `observe_details` leaves it empty.
     pub paused_by: Option<String>,
+    /// The id of the operation that keeps time-series balancing off until the rows are proven, by the caller's
+    /// journals.
+    #[doc(hidden)]
+    pub balancing_held_by: Option<String>,
+    /// The members that a count of an earlier operation has crashed, and that keep this plan from counting.
+    #[doc(hidden)]
+    pub earlier_crashes: Vec<Crash>,
     /// The caller's configuration, which checks compare with the cluster. `observe_details` leaves it empty.
     pub configuration: Configuration,
     /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the

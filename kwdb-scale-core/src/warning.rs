@@ -99,6 +99,14 @@ pub enum WarningKind {
     /// The comparison before the first copy was cut short, or a range could not be counted. So the operation
     /// copies nothing. If a member has cut it short by going down, the warning's `node` is that member.
     RowsNotCompared,
+    /// A repair has restored its replicas, and has ended without proof that their time-series rows are complete,
+    /// because a replica is short or a count has failed. Call a person. `kwscale` exits with 5.
+    RowsUnproven,
+    /// An operation has ended with time-series balancing off, because that could copy a short replica over a
+    /// complete one. The next operation or rewrite that finds all replicas equal switches it on.
+    BalancingOff,
+    /// A repair could not switch time-series balancing off. If a replica is short, that can spread its loss.
+    BalancingNotStopped,
 }
 
 /// Prints its stable name in JSON, such as `hook_failed`, which suits the label of a metric.

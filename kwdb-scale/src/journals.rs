@@ -3,6 +3,8 @@
 use std::sync::PoisonError;
 
 use futures_util::future::BoxFuture;
+use kwdb_scale_core::comparison::Crash;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 
@@ -93,6 +95,12 @@ impl Cluster {
             };
             history.with_late_ends(&*self.0.journals).await
         })
+    }
+
+    /// Returns the members of which `history` forbids a count.
+    pub(crate) fn crashes_in(&self, history: &History, observation: Option<&Observation>) -> Vec<Crash> {
+        let standing = history.standing_crashes(observation, self.ports().clock.now());
+        standing.into_iter().map(|known| known.crash.clone()).collect()
     }
 
     pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {

@@ -86,8 +86,8 @@ impl Start {
         Self { by: Some(who.into()), ..self }
     }
 
-    /// Lets a repair end without a count of rows. The journal does not record this, so a resume counts again.
-    /// Has no effect on any other change.
+    /// Lets a repair end without a count of rows, and leave time-series balancing alone, also after a resume. Has no
+    /// effect on any other change.
     pub fn without_counting(self) -> Self {
         Self { counts_rows: false, ..self }
     }

@@ -7,13 +7,13 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::comparison::rewrite::{Window, setting};
-use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite};
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite, series_ranges};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::rows::{ColumnRow, Query, RangeRow, Rows};
-use kwdb_scale_core::topology::{ClusterId, NodeClass};
+use kwdb_scale_core::topology::{ClusterId, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
 
 use crate::access::{expected, no_journal};
@@ -52,6 +52,28 @@ pub(crate) struct Seen {
     pub(crate) tables: BTreeMap<u64, String>,
     pub(crate) window: Window,
     are_others_equal: bool,
+    /// Something was left out that a later comparison could reach.
+    pub(crate) has_gap: bool,
+    holders: Holders,
+}
+
+/// The facts for as long as which a count stays good.
+#[derive(Clone, Debug, PartialEq)]
+struct Holders {
+    processes: BTreeMap<NodeId, Fact<Timestamp>>,
+    replicas: BTreeMap<RangeId, Vec<StoreId>>,
+}
+
+impl Holders {
+    fn of(observation: &Observation) -> Self {
+        let members = observation.of_class(NodeClass::Member);
+        Self {
+            processes: members.map(|node| (node.id, node.started_at.clone())).collect(),
+            replicas: series_ranges(observation)
+                .map(|range| (range.range_id, range.replicas.clone()))
+                .collect(),
+        }
+    }
 }
 
 impl RowStatus {
@@ -79,7 +101,19 @@ impl Seen {
 
         let is_rewritten = |range: &RangeRow| range.table_id.is_some_and(|id| tables.contains_key(&id));
         let are_others_equal = comparison.are_all_equal_except(observation, is_rewritten);
-        Self { cluster_id: observation.cluster_id.known().cloned(), tables, window, are_others_equal }
+        Self {
+            cluster_id: observation.cluster_id.known().cloned(),
+            tables,
+            window,
+            are_others_equal,
+            has_gap: comparison.may_reach_more_later(),
+            holders: Holders::of(observation),
+        }
+    }
+
+    /// Returns `true` if the remaining tables were equal, and no member or replica has changed since.
+    pub(crate) fn are_others_still_equal(&self, now: &Observation) -> bool {
+        self.are_others_equal && self.holders == Holders::of(now)
     }
 }
 

@@ -1,12 +1,18 @@
 //! The members that went down while their rows were counted, and what a person can do about them.
 
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{live_voters, series_ranges};
+use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;
-use crate::topology::NodeId;
+use crate::topology::{NodeClass, NodeId};
+use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
+
+/// After this time, the liveness of a process that has ended has expired, and gossip knows of its successor.
+const UNTIL_CRASH_SHOWS: SignedDuration = SignedDuration::from_secs(60);
 
 /// A member that went down or restarted while its rows were counted, and had not drained. Its time-series files
 /// are probably damaged, so that each further count crashes it again, and so does each copy that it sends.
@@ -19,6 +25,9 @@ pub struct Crash {
     pub may_stay_off: bool,
     /// `true` if each of its time-series ranges has another live voter, which has not crashed.
     pub has_other_holders: bool,
+    /// The start time of the process that was counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
 }
 
 impl Crash {
@@ -33,9 +42,21 @@ impl Crash {
         for node in nodes.iter().filter_map(|node| obs.nodes.get(node)) {
             let mut held = series_ranges(obs).filter(|range| node.holds(range));
             let has_other_holders = held.all(|range| count_others(range) > 0);
-            crashes.push(Self { node: node.id, may_stay_off, has_other_holders });
+            let started_at = node.started_at.known().copied();
+            crashes.push(Self { node: node.id, may_stay_off, has_other_holders, started_at });
         }
         crashes
+    }
+
+    /// Returns `false` if the node is removed, or if the process that was counted is live again, so that it was only
+    /// frozen or cut off. `seen_at` is the time of the count's end.
+    #[doc(hidden)]
+    pub fn stands(&self, obs: &Observation, seen_at: Timestamp, now: Timestamp) -> bool {
+        let Some(node) = obs.nodes.get(&self.node) else { return true };
+        let has_outlived_count = now >= later(seen_at, UNTIL_CRASH_SHOWS)
+            && node.is_healthy() == Fact::Known(true)
+            && self.started_at.is_some_and(|counted| node.started_at == Fact::Known(counted));
+        node.class != NodeClass::Removed && !has_outlived_count
     }
 
     #[doc(hidden)]

@@ -37,5 +37,6 @@ pub use io::observe::{
 };
 pub use io::operation::{EventStream, ExecuteError, Operation};
 pub use io::seeds::{SeedAnswers, SeedRules};
+pub use io::settings::restore_held_balancing;
 #[doc(hidden)]
 pub use io::survey::survey;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Retreats;
 use super::StreamGap;
 use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, SHORT_REPLICA, StopReason};
+use super::row_proof::RowProof;
 use crate::comparison::{CRASH_CHECK, Crash, GoodCounts};
 use crate::hook::Hook;
 use crate::installation::InstallAction;
@@ -131,6 +132,10 @@ pub struct Ledger {
     pub(crate) counts: GoodCounts,
     /// The members that a count has crashed. Nothing is counted until a person allows it.
     pub crashes: Vec<Crash>,
+    pub(super) row_proof: RowProof,
+    /// Only a proof of the rows may switch time-series balancing on.
+    pub(super) is_balancing_held: bool,
+    pub(super) is_data_safe: bool,
     /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
     #[doc(hidden)]
     pub is_outdated: bool,
@@ -189,6 +194,9 @@ impl Ledger {
             short_replicas: Vec::new(),
             counts: GoodCounts::default(),
             crashes: Vec::new(),
+            row_proof: RowProof::Open,
+            is_balancing_held: false,
+            is_data_safe: false,
             is_outdated: false,
         }
     }
@@ -240,6 +248,11 @@ impl Ledger {
             Record::SuspensionDue => self.suspension_due = true,
             Record::RowsEqual { batch } => self.counts.add(batch),
             Record::CountCrashed { crash } => self.crashes.push(crash.clone()),
+            Record::CountsSkipped => self.row_proof = RowProof::Skipped,
+            Record::BalancingHeld => self.is_balancing_held = true,
+            Record::DataSafe => self.is_data_safe = true,
+            Record::RowsProven { is_complete } => self.note_rows_proven(*is_complete),
+            Record::RowsUnproven { why } => self.note_rows_unproven(why),
             Record::Intent { step, act } => {
                 self.ensure_current_step(*step)?;
                 if !self.admitted {

@@ -6,6 +6,7 @@
 mod ledger;
 mod record;
 mod retreats;
+mod row_proof;
 mod short_replicas;
 mod stream_gap;
 

@@ -462,6 +462,23 @@ pub enum Record {
         /// The member, and what the cluster can do without it.
         crash: Crash,
     },
+    /// The repair counts no rows, and leaves time-series balancing alone.
+    CountsSkipped,
+    /// Once this operation has switched time-series balancing off, only [`RowsProven`](Self::RowsProven) lets it
+    /// switch that on.
+    BalancingHeld,
+    /// The repair has restored its replicas and its other settings. From here on, it can be paused or displaced.
+    DataSafe,
+    /// The replicas of every time-series range that can be compared are equal.
+    RowsProven {
+        /// `false` if a range was left out, because it can never be compared, or KWDB kept changing it.
+        is_complete: bool,
+    },
+    /// The repair counts no more, and ends without that proof.
+    RowsUnproven {
+        /// The reason, on one line.
+        why: String,
+    },
 }
 
 impl Record {

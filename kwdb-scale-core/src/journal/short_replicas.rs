@@ -53,6 +53,7 @@ impl Ledger {
         if let Ok(warning) = serde_json::from_str::<Warning>(stored) {
             self.short_replicas.retain(|earlier| earlier.node != warning.node);
             self.short_replicas.push(warning);
+            self.is_balancing_held |= !self.ignores_short_replicas();
         }
     }
 
@@ -96,8 +97,9 @@ impl Ledger {
         !self.ignores_short_replicas() && self.plan.findings.iter().any(|finding| finding.check == CHECK)
     }
 
+    /// No short replica refuses a repair, so it has no such risk to accept.
     pub(crate) fn ignores_short_replicas(&self) -> bool {
-        self.goal.accepts(SHORT_REPLICAS_RISK)
+        self.goal.accepts(SHORT_REPLICAS_RISK) && !self.goal.is_repair()
     }
 
     /// Returns the finding of a plan that goes ahead although it cures nothing.

@@ -14,6 +14,13 @@ impl Plan {
         self.has_reliable_series_moves() && !lacks_room
     }
 
+    /// Returns `false` if a member is known to run a release before V3.0.1, which cannot count a replica's rows.
+    pub(crate) fn can_count_rows(&self) -> bool {
+        let members = self.fingerprint.nodes.values().filter(|node| node.class == NodeClass::Member);
+        let mut releases = members.filter_map(|node| Version::parse(node.build.known()?).ok());
+        releases.all(|release| release >= Version::new(3, 0, 1))
+    }
+
     /// Returns `true` if every member is known to run V3.2.0 or newer. A new node must have a member's
     /// release.
     pub(crate) fn has_reliable_series_moves(&self) -> bool {

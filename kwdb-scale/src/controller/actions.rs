@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::observation::HostMap;
 use kwdb_scale_core::ports::LockGuard;
 use kwdb_scale_core::topology::{HostName, NodeId};
@@ -27,7 +28,9 @@ impl Controller {
     pub(super) async fn resume(&self, appraisal: &Appraisal, id: &str) -> Result<Operation, Error> {
         let past = appraisal.operation(id)?;
         let mut options = appraisal.resume_options();
-        for risk in appraisal.desired.accepted_risks().filter(|risk| !past.ledger().goal().accepts(risk)) {
+        // To accept a crash covers no later one.
+        let is_new = |risk: &&String| *risk == CRASH_CHECK || !past.ledger().goal().accepts(risk);
+        for risk in appraisal.desired.accepted_risks().filter(is_new) {
             options = options.accept(risk);
         }
         if past.withdrawn_at.is_some() {

@@ -135,8 +135,8 @@ pub enum Alert {
         /// The token for [`Desired::released`](super::Desired::released), which accepts the risk.
         token: String,
     },
-    /// A member went down while its rows were counted. While it is up, this controller begins no change,
-    /// because that would count it again. The alert clears by itself if the member is live again without a
+    /// A member went down while its rows were counted. The controller begins and resumes no change that would
+    /// count it again. The alert clears by itself if the member is live again without a
     /// restart.
     #[non_exhaustive]
     CountCrashed {
@@ -157,7 +157,8 @@ pub enum Alert {
         diagnosis: Diagnosis,
     },
     /// A node is lost, but its repair would count the rows of a member that has the alert
-    /// [`CountCrashed`](Self::CountCrashed).
+    /// [`CountCrashed`](Self::CountCrashed) from the count of a plan. After a crash in an operation, the repair goes on
+    /// without a count.
     #[non_exhaustive]
     RepairHeldBack {
         /// The lost node.
@@ -167,6 +168,15 @@ pub enum Alert {
         /// The member that a count has crashed.
         crashed: NodeId,
         /// The token of that member's alert. Its release lets the repair begin.
+        token: String,
+    },
+    /// An operation has ended without proof that the time-series replicas are equal, and balancing is off. The alert
+    /// clears when that is switched on, which a rewrite or the next change does once it has the proof.
+    #[non_exhaustive]
+    RowsUnproven {
+        /// The goal of the operation.
+        goal: String,
+        /// The token for [`Desired::released`](super::Desired::released), which only clears this alert.
         token: String,
     },
 }
@@ -206,6 +216,7 @@ impl Alert {
             Self::CountCrashed { .. } => "count-crashed",
             Self::Irreplaceable { .. } => "irreplaceable",
             Self::RepairHeldBack { .. } => "repair-held-back",
+            Self::RowsUnproven { .. } => "rows-unproven",
         }
     }
 
@@ -266,9 +277,10 @@ impl Alert {
             Self::Stuck { operation, .. } | Self::Unfinished { operation, .. } | Self::Damaged(operation) => {
                 operation.clone()
             }
-            Self::Held { token, .. } | Self::LateJoin { token, .. } | Self::ZoneMajority { token, .. } => {
-                token.clone()
-            }
+            Self::Held { token, .. }
+            | Self::LateJoin { token, .. }
+            | Self::ZoneMajority { token, .. }
+            | Self::RowsUnproven { token, .. } => token.clone(),
             Self::Failing { action, .. } => action.as_ref()?.key(),
         })
     }
@@ -362,7 +374,7 @@ impl fmt::Display for Alert {
             ),
             Self::CountCrashed { node, token } => write!(
                 f,
-                "{node} went down while its rows were counted, so no change begins while it is up; follow \"A node \
+                "{node} went down while its rows were counted, so no change counts them again; follow \"A node \
                  keeps crashing\" in docs/power-cuts.md, and then have your service release the token {token}"
             ),
             Self::RepairHeldBack { node, host, crashed, token } => write!(
@@ -370,6 +382,12 @@ impl fmt::Display for Alert {
                 "{} is lost, but its repair would count the rows of {crashed}, which a count has crashed; deal with \
                  {crashed} first, and then have your service release the token {token}",
                 name_with_host(*node, host.as_ref())
+            ),
+            Self::RowsUnproven { goal, token } => write!(
+                f,
+                "since the {goal}, a time-series replica may be short, and balancing must stay off; keep the disks of \
+                 lost machines, and run kwscale rewrite-rows; to clear only this alert, have your service release the \
+                 token {token}"
             ),
             Self::FenceFailed(host) => write!(
                 f,

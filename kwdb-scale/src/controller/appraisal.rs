@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::topology::NodeClass;
 
 use super::decide::{Conclusion, Situation, bad_hosts, decide, decide_in_part, is_repair};
@@ -99,8 +100,13 @@ impl Controller {
         self.memory.maintenance.clone_from(&desired.maintenance);
         self.memory.excuse_maintenance(&observation, &inventory);
 
+        let now = self.wall_time();
+        self.memory.crashes.retain(|known| known.stands(&observation, now));
+        let is_balancing_on = self.is_held_balancing_on(&history, &observation).await;
+
         let situation = Situation {
-            now: self.wall_time(),
+            now,
+            is_balancing_on,
             observation: &observation,
             inventory: &inventory,
             hosts: HostMap::new(&observation, &inventory),
@@ -112,8 +118,21 @@ impl Controller {
         };
         let conclusion = if unknown.is_some() { decide_in_part(&situation) } else { decide(&situation) };
 
+        let desired = if situation.must_allow_counts() { desired.allowing_counts() } else { desired };
         self.memory.note_unlisted(&conclusion.unlisted);
         Ok(Appraisal { conclusion, observation, history, revision, desired, unknown })
+    }
+
+    /// Reads whether a rewrite or a person has switched on the balancing that an operation has left off. A round's
+    /// observation has no settings.
+    async fn is_held_balancing_on(&self, history: &History, observation: &Observation) -> Option<bool> {
+        history.last_balancing_holder().filter(|holder| holder.why().is_none())?;
+
+        let settings = self.cluster.ports_of(observation).settings;
+        let reading = settings.get(&observation.gateway, TS_REBALANCE);
+        let value =
+            tokio::time::timeout(self.cluster.0.access.observe_deadline(), reading).await.ok()?.ok()?;
+        Some(value.as_deref() != Some("false"))
     }
 
     pub(super) fn overview(&self, observation: &Observation, history: &History) -> Overview {
@@ -137,7 +156,7 @@ impl Controller {
 
     /// Returns the wall clock's time, to compare with journals. It asks a new clock, because the controller's
     /// own does not follow a step of the wall clock.
-    fn wall_time(&self) -> Timestamp {
+    pub(super) fn wall_time(&self) -> Timestamp {
         self.cluster.ports().clock.now()
     }
 }

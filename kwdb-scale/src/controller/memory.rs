@@ -1,6 +1,6 @@
 //! What one controller has seen for itself. It is lost in a restart, which delays a repair, a removal or an
 //! alert. A fence that no journal shows is forgotten too, so the next one may come sooner. So is
-//! a member that a count has crashed, which can then crash once more.
+//! a member that the count of a plan has crashed, which can then crash once more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::downtime::{Downtime, LoneOutages};
 use super::limits::later;
 use super::{Alert, Decision, Limits};
 use crate::error::Error;
+use crate::history::KnownCrash;
 use crate::operation::Stopped;
 
 /// The longest pause between two readings that counts as watched, in intervals.
@@ -46,13 +47,14 @@ pub(super) struct Memory {
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<FailureStreak>,
     pub(super) stopped_by_count: Option<StopByCount>,
-    pub(super) counted_processes: BTreeMap<NodeId, CountedProcess>,
+    /// The crashes under the counts of plans, which have no journal.
+    pub(super) crashes: Vec<KnownCrash>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
     pub(super) members_alert: Option<Alert>,
     pub(super) raised: Vec<Alert>,
 }
 
-/// An operation whose last run here has stopped because its count of rows crashed a member, failed or stayed
+/// An operation whose last run here has stopped because its count of rows has failed or stayed
 /// open. Its journal shows only a stop, which would count against its new host.
 #[derive(Debug)]
 pub(super) struct StopByCount {
@@ -63,7 +65,7 @@ pub(super) struct StopByCount {
 impl StopByCount {
     pub(super) fn of(stopped: &Stopped) -> Option<Self> {
         let has_warning = |kind| stopped.warnings().iter().any(|warning| warning.kind == kind);
-        let kinds = [WarningKind::RowsNotCompared, WarningKind::CountCrashed, WarningKind::RowsUnsettled];
+        let kinds = [WarningKind::RowsNotCompared, WarningKind::RowsUnsettled];
         let has_failed = stopped.warnings().iter().any(is_of_failed_counts);
         kinds.into_iter().any(has_warning).then(|| Self { operation: stopped.id().to_owned(), has_failed })
     }
@@ -72,13 +74,6 @@ impl StopByCount {
 /// A comparison that a member's reboot has ended names that member. The next one may well succeed.
 pub(super) fn is_of_failed_counts(warning: &Warning) -> bool {
     warning.kind == WarningKind::RowsNotCompared && warning.node.is_none()
-}
-
-/// The process of a member that seemed to crash under a count.
-#[derive(Debug)]
-pub(super) struct CountedProcess {
-    pub(super) started_at: Timestamp,
-    pub(super) reported_at: Timestamp,
 }
 
 /// One period for which a node is down. A single heartbeat ends it, even if no round sees the node live.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kwdb_scale_core::assess::Risk;
+use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::request::{ExtraOptions, OldData, Options, ShortReplicas};
 use kwdb_scale_core::topology::HostName;
 
@@ -161,15 +162,24 @@ impl Desired {
     ///
     /// The controller never gives up data, and decides itself which machines are gone. So `old_data`,
     /// `short_replicas`, `gone` and `take_over` have no effect here. You can [accept](Change::accept) any risk but
-    /// `replica-rows`.
+    /// `replica-rows` and `count-crashed`. To allow another count, [release](Self::released) the token of that crash.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
         let template = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
         let options = Options { old_data: OldData::default(), ..template.options };
-        Self { options, extra_options: template.goal.extra_options(), ..self }
+        let mut extra_options = template.goal.extra_options();
+        extra_options.accepted.remove(CRASH_CHECK);
+        Self { options, extra_options, ..self }
+    }
+
+    /// Makes the next change or resume journal that a person has allowed another count.
+    pub(super) fn allowing_counts(mut self) -> Self {
+        self.extra_options.accepted.insert(CRASH_CHECK.to_owned());
+        self
     }
 
     /// Releases what a person has paused, stopped or undone. Each token comes from an
-    /// [`Alert::Held`](super::Alert::Held). The token of an [`Alert::LateJoin`](super::Alert::LateJoin) or an
+    /// [`Alert::Held`](super::Alert::Held). The token of an [`Alert::LateJoin`](super::Alert::LateJoin), an
+    /// [`Alert::RowsUnproven`](super::Alert::RowsUnproven) or an
     /// [`Alert::ZoneMajority`](super::Alert::ZoneMajority) only clears that alert.
     ///
     /// The controller then resumes that operation, or starts its change again. A token covers one

@@ -3,18 +3,19 @@
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use kwdb_scale_core::execute::End;
-use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::comparison::Crash;
+use kwdb_scale_core::execute::{End, Ledger};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
-use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use super::appraisal::Appraisal;
+use super::decide::crash_alert;
 use super::limits::later;
-use super::memory::{CountedProcess, StopByCount, is_of_failed_counts, only_death};
+use super::memory::{StopByCount, is_of_failed_counts, only_death};
 use super::{Alert, Controller, Decision, Report, Wait};
 use crate::change::Change;
 use crate::error::{Error, ErrorReason};
+use crate::history::KnownCrash;
 use crate::operation::Operation;
 use crate::review::SharedRows;
 
@@ -79,12 +80,16 @@ impl Controller {
         }
 
         // Another operation may hold the lock for hours while it waits for the lost member, so it is shut
-        // down for the repair.
-        if conclusion.is_repair_due
-            && let Some(running) = self.handle.running_here()
-            && !running.ledger().plan.request.operation.is_repair()
-        {
-            let _ = running.shutdown().await;
+        // down for the repair. So is the last part of an earlier repair, wherever that runs.
+        if conclusion.is_repair_due {
+            let is_urgent =
+                |ledger: &Ledger| ledger.plan.request.operation.is_repair() && !ledger.is_data_safe();
+            match self.handle.running_here() {
+                Some(running) if is_urgent(&running.ledger()) => {}
+                Some(running) => drop(running.shutdown().await),
+                None if conclusion.decision.is_action() => {}
+                None => drop(self.cluster.interrupt_last_part().await),
+            }
         }
         appraisal.unless_incomplete()
     }
@@ -134,7 +139,7 @@ impl Controller {
         };
         let started = starting.await;
         for crash in rows.get().iter().flat_map(|comparison| &comparison.crashes) {
-            self.report_crash(crash.node, &appraisal.observation);
+            self.report_crash(crash);
         }
         let result = match started {
             Ok(operation) => Box::pin(self.follow(&operation, appraisal)).await,
@@ -152,17 +157,13 @@ impl Controller {
         result
     }
 
-    /// Raises the alert now, because the crash may have taken the quorum that the next round needs. `before`
-    /// precedes the count, because a later observation could show a restarted process.
-    fn report_crash(&mut self, node: NodeId, before: &Observation) {
-        if let Some(&started_at) = before.nodes.get(&node).and_then(|node| node.started_at.known()) {
-            self.memory
-                .counted_processes
-                .insert(node, CountedProcess { started_at, reported_at: self.now() });
-        }
-
-        let token = format!("count-crashed-{}-{}", node.0, self.cluster.ports().clock.now().as_second());
-        self.reporter.raise(&mut self.memory.raised, Alert::CountCrashed { node, token });
+    /// Remembers a crash under the count of a plan. Raises the alert now, because the crash may have taken the quorum
+    /// that the next round needs.
+    fn report_crash(&mut self, crash: &Crash) {
+        let known = KnownCrash { crash: crash.clone(), seen_at: self.wall_time() };
+        self.reporter.raise(&mut self.memory.raised, crash_alert(&known));
+        self.memory.crashes.retain(|earlier| earlier.crash.node != crash.node);
+        self.memory.crashes.push(known);
     }
 
     /// Reports the events of an operation, and keeps watching the cluster. Fails if the operation is refused
@@ -175,13 +176,7 @@ impl Controller {
 
         loop {
             match tokio::time::timeout(interval, events.next()).await {
-                Ok(Some(event)) => {
-                    let crash = event.warning().filter(|warning| warning.kind == WarningKind::CountCrashed);
-                    if let Some(node) = crash.and_then(|warning| warning.node) {
-                        self.report_crash(node, &appraisal.observation);
-                    }
-                    self.reporter.report(Report::Event(Box::new(event)));
-                }
+                Ok(Some(event)) => self.reporter.report(Report::Event(Box::new(event))),
                 Ok(None) => break,
                 // No event has come within the interval.
                 Err(_) => {}
@@ -201,6 +196,11 @@ impl Controller {
         // This returns once the lock is free.
         let result = operation.wait().await;
         self.memory.stopped_by_count = result.as_ref().err().and_then(StopByCount::of);
+
+        // The journal has a crash, and a person must not wait for the next round to hear of it.
+        if !operation.ledger().crashes.is_empty() {
+            let _ = self.appraise_and_alert().await;
+        }
 
         if let Err(stopped) = result
             && matches!(stopped.end(), End::Stopped(end) if end.reason.is_final())

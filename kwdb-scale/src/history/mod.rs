@@ -1,5 +1,7 @@
 //! The operations that the journals record.
 
+mod balancing;
+mod crashes;
 mod hold;
 pub(crate) mod initiator;
 mod journal_id;
@@ -18,6 +20,7 @@ use kwdb_scale_core::topology::{Address, ClusterId};
 
 use crate::ownership::members_before;
 
+pub(crate) use crashes::KnownCrash;
 pub(crate) use journal_id::{new_journal_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;

@@ -8,6 +8,7 @@ use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
 use serde::{Serialize, Serializer};
 
+use super::crashes::CrashRecords;
 use super::hold::{hold_token, is_withdrawal};
 use super::journal_id::initiator_in_id;
 use crate::text;
@@ -81,6 +82,7 @@ pub struct Past {
     pub(crate) failures: usize,
     /// Its last run has stopped for short replicas.
     pub(crate) is_stopped_for_rows: bool,
+    pub(super) crash_records: CrashRecords,
 }
 
 /// A resumption of an operation.
@@ -138,6 +140,7 @@ impl Past {
             withdrawn_at: records.iter().find(|entry| is_withdrawal(&entry.record)).map(|entry| entry.at),
             failures: count_failures(&records),
             is_stopped_for_rows: records.last_chunk().is_some_and(is_stop_for_rows),
+            crash_records: CrashRecords::of(&records),
             records: records.len(),
             ledger,
             began: first.at,

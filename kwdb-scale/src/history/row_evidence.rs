@@ -24,7 +24,7 @@ pub(crate) enum Evidence {
 
 impl Evidence {
     fn of(repair: &Past) -> Self {
-        let Ledger { plan, held, .. } = repair.ledger();
+        let ledger @ Ledger { plan, held, .. } = repair.ledger();
         let has_counted = plan.findings.iter().any(|finding| finding.check == EXTENT_CHECK);
         // If KWDB has replaced the replicas before the repair, that has counted nothing, but nobody has ruled a count out.
         let had_nothing_to_copy =
@@ -32,7 +32,9 @@ impl Evidence {
 
         if repair.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica) {
             Self::Short
-        } else if !has_counted && !had_nothing_to_copy {
+        } else if ledger.are_all_rows_equal() {
+            Self::AllAgreed
+        } else if !has_counted && !had_nothing_to_copy && !ledger.is_data_safe() {
             Self::Uncounted
         } else if has_counted && !plan.has_only_sampled_rows() {
             Self::AllAgreed

@@ -211,7 +211,8 @@ impl Operation {
     ///
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
-    /// if the operation is being undone, or removes dead nodes: a repair never waits.
+    /// if the operation is being undone, or removes dead nodes: a repair never waits before its
+    /// [data is safe](Ledger::is_data_safe).
     #[doc(alias = "pause")]
     pub fn suspend(&self) -> Result<(), Error> {
         self.suspend_at(Timestamp::MIN)

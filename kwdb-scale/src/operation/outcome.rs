@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kwdb_scale_core::execute::{End, StopReason, Stopped as CoreStopped};
-use kwdb_scale_core::warning::Warning;
+use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde_json::{Value, json};
 
 use crate::cure::Cure;
@@ -29,6 +29,12 @@ impl Proof {
     /// Returns the [warnings](crate::Operation::warnings) of the operation.
     pub fn warnings(&self) -> &[Warning] {
         &self.warnings
+    }
+
+    /// Returns the warning of a repair that has restored its replicas, but has found one of them short, or could not
+    /// count them. Call a person, and keep the disks of the lost machine.
+    pub fn unproven_rows(&self) -> Option<&Warning> {
+        self.warnings.iter().find(|warning| warning.kind == WarningKind::RowsUnproven)
     }
 
     /// Returns a JSON object with `undone`, `lines` and `warnings`.

@@ -33,7 +33,9 @@ pub(super) fn cannot_pause(why: impl Into<String>) -> Error {
 }
 
 pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
-    must_be_no_repair(&ledger.plan)?;
+    if !ledger.is_data_safe() {
+        must_be_no_repair(&ledger.plan)?;
+    }
     if ledger.cancel == Some(Cancel::Undo) {
         return Err(cannot_pause("it is being undone; let the undo finish"));
     }
@@ -44,7 +46,9 @@ fn must_be_no_repair(plan: &CorePlan) -> Result<(), Error> {
     if !plan.marks_dead_nodes() {
         return Ok(());
     }
-    Err(cannot_pause("it removes dead nodes, and a repair must not wait; let it finish, or resume it"))
+    Err(cannot_pause(
+        "it removes dead nodes, and a repair must not wait before its data is safe; let it finish, or resume it",
+    ))
 }
 
 impl Plan {

@@ -1,9 +1,12 @@
-//! Undoes the unfinished operations that block a repair, which is the removal of dead nodes.
+//! Undoes the unfinished operations that block a repair, which is the removal of dead nodes, and passes on
+//! what older operations have left.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
+use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::execute::{End, Operation as CoreOperation, Progress, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::topology::NodeClass;
@@ -11,6 +14,7 @@ use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
 
 use super::lock::HeldLock;
+use super::pause_request::POLL;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
@@ -29,34 +33,51 @@ impl Cluster {
         history.unfinished().into_iter().filter(hinders).cloned().collect()
     }
 
-    /// Makes a repair undo the operations that block it, after its preflight checks have passed. `id` is the
-    /// repair's journal id.
-    ///
-    /// Does nothing for other operations, and for a repair that has begun or is no longer needed.
-    pub(crate) async fn make_way_for_repair(
+    /// Gives an operation what older ones have left to it: the operations that a repair must undo, the settings that
+    /// stay as they are, and the members that must not be counted. `id` is its journal's id, and `accepted`
+    /// has the risks that this start or resume accepts.
+    pub(super) async fn succeed_older_operations(
         &self,
-        repair: &mut CoreOperation,
+        operation: &mut CoreOperation,
         id: &str,
+        accepted: &BTreeSet<String>,
         lock: Arc<HeldLock>,
     ) {
-        let ledger = repair.ledger();
-        let has_begun = ledger.cursor > 0 || ledger.attempted;
-        if has_begun || !ledger.plan.request.operation.is_repair() {
-            return;
-        }
-
         // The caller holds the lock, so no other operation is running.
+        let ledger = operation.ledger();
         let history = self.read_recent_history().await.unwrap_or_default().only(&ledger.plan.cluster_id);
-        let mut others: Vec<Past> = history.unfinished().into_iter().cloned().collect();
-        others.retain(|past| past.id() != id);
-        if others.is_empty() {
+
+        let mut others = Vec::new();
+        if ledger.plan.request.operation.is_repair() && ledger.cursor == 0 && !ledger.attempted {
+            others.extend(history.unfinished().into_iter().filter(|past| past.id() != id).cloned());
+        }
+        let holder = history.last_balancing_holder().filter(|past| past.id() != id);
+        if others.is_empty() && holder.is_none() && !history.has_crashes() {
             return;
         }
 
-        // If the cluster cannot be read now, the preflight still refuses whatever blocks the repair.
-        let Ok(observation) = &self.observe().await else { return };
+        // If the cluster cannot be read now, the preflight still refuses whatever blocks a repair.
+        let observation = self.observe().await.ok();
+        if !accepted.contains(CRASH_CHECK) {
+            operation.note_crashes(self.crashes_in(&history, observation.as_ref()));
+        }
+        let Some(observation) = &observation else { return };
+
+        self.make_way_for_repair(operation, others, observation, lock);
+        operation.inherit_settings(holder.map(Past::ledger), observation);
+    }
+
+    /// Makes a repair undo those of the `others` that block it, after its preflight checks have passed. Does nothing
+    /// if it is no longer needed.
+    fn make_way_for_repair(
+        &self,
+        repair: &mut CoreOperation,
+        mut others: Vec<Past>,
+        observation: &Observation,
+        lock: Arc<HeldLock>,
+    ) {
         let is_removed = |id| observation.nodes.get(id).is_some_and(|node| node.class == NodeClass::Removed);
-        if ledger.plan.gone().iter().all(is_removed) {
+        if others.is_empty() || repair.ledger().plan.gone().iter().all(is_removed) {
             return;
         }
         others.retain(|past| past.ledger().hinders_repair(observation));
@@ -71,7 +92,52 @@ impl Cluster {
             notes
         };
         repair.displace(ledgers, undo.boxed());
-        repair.inherit_from_displaced(observation);
+    }
+
+    /// Returns the running operation, if it is a repair whose data is safe.
+    pub(crate) async fn running_last_part(&self) -> Option<Past> {
+        let history = self.recent_history().await.ok()?.only(&self.id().await.ok()?);
+        let running = history.operations().find(|past| past.why() == Some(Why::Running))?;
+        running.ledger().is_data_safe().then(|| running.clone())
+    }
+
+    /// Makes a repair whose data is safe give up the lock, in whichever process it runs. Returns `false` if none
+    /// runs, or if it does not react.
+    pub(crate) async fn interrupt_last_part(&self) -> bool {
+        let Some(repair) = self.running_last_part().await else { return false };
+
+        let interrupting = async {
+            if let Some(operation) = self.running_here().filter(|operation| operation.id() == repair.id()) {
+                let _ = operation.shutdown().await;
+                return true;
+            }
+
+            // Another process can only be asked to pause.
+            if self.suspend_running(&repair).await.is_err() {
+                return false;
+            }
+            let plan = &repair.ledger().plan.id;
+            while self.ports().lock.holder().await.ok().flatten().is_some_and(|holder| holder.contains(plan))
+                || self.running_last_part().await.is_some()
+            {
+                tokio::time::sleep(POLL).await;
+            }
+            true
+        };
+        tokio::time::timeout(UNDO_DEADLINE, interrupting).await.unwrap_or(false)
+    }
+
+    /// Ends the repairs that only have their last part left. They leave balancing off.
+    pub(crate) async fn end_last_parts(&self) -> Result<(), Error> {
+        self.interrupt_last_part().await;
+
+        let history = self.recent_history().await?.only(&self.id().await?);
+        for repair in history.unfinished().into_iter().filter(|past| past.ledger().is_data_safe()) {
+            let lock = self.lock(&CoreOperation::lock_label(&repair.ledger().plan)).await?;
+            self.undo_for_repair(repair, lock.clone()).await;
+            lock.unlock().await;
+        }
+        Ok(())
     }
 
     /// Undoes an operation, and returns its warnings and a note about it. A failure does not stop the repair.

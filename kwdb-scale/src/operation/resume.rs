@@ -227,7 +227,10 @@ impl Cluster {
 
             let Reopened { mut operation, ports } =
                 lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
-            self.make_way_for_repair(&mut operation, past.id(), lock.clone()).await;
+            if !is_undo {
+                self.succeed_older_operations(&mut operation, past.id(), &options.accepted, lock.clone())
+                    .await;
+            }
 
             if let Some(hooks) = self.0.extras.hooks.clone() {
                 operation.set_hooks(Arc::new(hooks));

@@ -42,6 +42,8 @@ impl Cluster {
     /// cluster with the plan before it changes anything. If they differ, [`Operation::wait`] returns
     /// [`StopReason::Refused`](kwdb_scale_core::execute::StopReason::Refused).
     ///
+    /// A repair displaces a running one whose [data is safe](kwdb_scale_core::execute::Ledger::is_data_safe).
+    ///
     /// If the future is dropped, the task does not start and the lock is released. If the journal was already
     /// written, the operation is listed as [interrupted](crate::Why::Interrupted). Once this returns,
     /// dropping the [`Operation`] does not stop it.
@@ -83,7 +85,13 @@ impl Cluster {
         }
 
         let _delays_close = self.0.admission.enter().await?;
-        let (lock, history) = self.check_and_lock(&order, Configuration::Compare).await?;
+        let is_repair = order.plan.request.operation.is_repair();
+        let (lock, history) = match self.check_and_lock(&order, Configuration::Compare).await {
+            Err(Error::Busy(_)) if is_repair && self.interrupt_last_part().await => {
+                self.check_and_lock(&order, Configuration::Trust).await?
+            }
+            locked => locked?,
+        };
         lock.unlock_on_error(work(lock.clone())).await?;
         let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;
         Ok(Operation::spawn(run, self))
@@ -146,7 +154,8 @@ impl Cluster {
             awaited: Awaited::default(),
             rows: SharedRows::default(),
         }));
-        self.make_way_for_repair(&mut operation, &id, lock.clone()).await;
+        let accepted = operation.ledger().goal().extra_options().accepted;
+        self.succeed_older_operations(&mut operation, &id, &accepted, lock.clone()).await;
 
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
     }
@@ -157,8 +166,12 @@ impl Cluster {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
-        let (lock, _) = self.check_and_lock(order, Configuration::Trust).await?;
-        lock.unlock().await;
+        let is_repair = order.plan.request.operation.is_repair();
+        match self.check_and_lock(order, Configuration::Trust).await {
+            Ok((lock, _)) => lock.unlock().await,
+            Err(Error::Busy(_)) if is_repair && self.running_last_part().await.is_some() => {}
+            Err(error) => return Err(error),
+        }
         Ok(())
     }
 

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
 use kwdb_scale_core::assess::{for_observation, resolve};
-use kwdb_scale_core::comparison::{Comparison, Effort};
+use kwdb_scale_core::comparison::{Comparison, Crash, Effort};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
 use kwdb_scale_core::execute::{Awaited, Caller};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::plan::gateways;
-use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, is_default};
+use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, TS_REBALANCE, is_default};
 use kwdb_scale_core::ports::StoreContent;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{Address, HostName, NodeClass};
@@ -62,6 +62,12 @@ impl Caller for CheckInputs {
             self.rows.set(Some(rows));
         }
         self.rows.get()
+    }
+
+    async fn earlier_crashes(&self, observation: &Observation) -> Vec<Crash> {
+        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
+        let history = self.cluster.read_recent_history().await.unwrap_or_default().only(cluster);
+        self.cluster.crashes_in(&history, Some(observation))
     }
 
     fn note_comparison(&self, comparison: &Comparison) {
@@ -117,6 +123,7 @@ impl Cluster {
     pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
         details.paused_by = self.paused_by(observation).await;
+        details.balancing_held_by = self.balancing_holder(observation).await.map(|past| past.id().to_owned());
 
         // Finding these reads all journals, and matters only for a removed node that runs again.
         if observation.nodes.values().any(Node::is_drained)
@@ -174,6 +181,15 @@ impl Cluster {
         let history = self.recent_history().await.ok()?.only(observation.cluster_id.known()?);
         let is_paused = |past: &&Past| past.ledger().restorable().contains_key(REBALANCE_THRESHOLD);
         history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned())
+    }
+
+    /// Returns the operation that keeps time-series balancing off until the rows are proven.
+    pub(crate) async fn balancing_holder(&self, observation: &Observation) -> Option<Past> {
+        if observation.setting(TS_REBALANCE) != Fact::Known(Some("false")) {
+            return None;
+        }
+        let history = self.read_recent_history().await.ok()?.only(observation.cluster_id.known()?);
+        history.balancing_holder(observation).cloned()
     }
 
     pub(crate) async fn run_custom_checks(

@@ -163,6 +163,13 @@ impl Cluster {
             }
 
             review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
+            if review.plan.as_ref().is_some_and(|plan| plan.marks_dead_nodes())
+                && review.first.is_some()
+                && let Some(displaced) = self.running_last_part().await
+            {
+                review.first = None;
+                review.gives_way.insert(0, displaced);
+            }
             Ok(review)
         })
     }

@@ -1,5 +1,6 @@
 //! Restores the rows that time-series replicas lack.
 
+mod balancing;
 mod outcome;
 mod rounds;
 mod setting;
@@ -35,6 +36,10 @@ impl Cluster {
     ///
     /// It uses the configured SQL login, which must be an admin's. It takes no lock and writes no journal, and
     /// stops as soon as an operation runs, a member is down, or a replica moves. It may be repeated.
+    ///
+    /// It ends a repair that only has its [last part](kwdb_scale_core::execute::Ledger::is_data_safe) left. If an
+    /// operation has [left balancing off](crate::WarningKind::BalancingOff), and all replicas are equal in the end, it
+    /// switches that on, even if no table needed a rewrite. It holds the lock for those two actions.
     ///
     /// While its statements run, a cluster setting makes all clients read random replicas. To stop early, call
     /// [`close`](Self::close), which waits until that is restored. If you drop the future, a task restores it.
@@ -75,7 +80,17 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<Rewritten, Error>> {
         Box::pin(async move {
             let (watch, session) = self.prepare_rewrite(status).await?;
-            self.rewrite_in_task(status.seen.clone(), watch, session, on_progress).await
+            let seen = &status.seen;
+            // A journal that cannot be read must not hold the cure back. The watch still minds the lock.
+            if !seen.tables.is_empty() {
+                let _ = self.end_last_parts().await;
+            }
+
+            let mut rewritten = self.rewrite_in_task(seen.clone(), watch, session, on_progress).await?;
+            if rewritten.is_complete() {
+                self.release_balancing(seen, &mut rewritten, on_progress).await;
+            }
+            Ok(rewritten)
         })
     }
 
@@ -96,7 +111,7 @@ impl Cluster {
         let session = self.0.access.session(wanted, &observation.gateway);
         let watch = Watch::new(self, observation);
         if !status.seen.tables.is_empty() {
-            watch.look().await.map_err(refusal)?;
+            watch.look_before_start().await.map_err(refusal)?;
         }
         Ok((watch, session))
     }

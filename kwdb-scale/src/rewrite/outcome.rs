@@ -28,13 +28,16 @@ pub struct Rewritten {
     /// | `rewrite-members`, `rewrite-moves` | A member is not up, or a replica is being copied |
     /// | `rewrite-range-cache` | The statements would crash nodes |
     /// | `rewrite-supported` | KWDB is too old, or keeps duplicates |
-    /// | `rewrite-setting` | The setting for random replicas cannot be changed, or somebody else has changed it |
+    /// | `rewrite-setting` | The setting for random replicas cannot be changed, or somebody else has changed it. Or balancing cannot be switched on |
     /// | `count-crashed`, `cluster-readable` | A count has crashed a member, or the cluster does not answer |
     /// | `rewrite-stopped` | The handle was closed |
     pub stopped_by: Option<Finding>,
     /// The statement that a person must run, because the setting for random replicas is still on. Either it could
     /// not be restored, or another rewrite has set it, which was killed or still runs.
     pub unrestored: Option<String>,
+    /// `true` if an operation had left time-series balancing off, and this rewrite has switched it on, because all
+    /// replicas are equal now.
+    pub has_restored_balancing: bool,
 }
 
 /// One table in [`Rewritten`].

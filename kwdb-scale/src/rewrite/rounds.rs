@@ -81,7 +81,12 @@ impl Rounds {
         let as_finding =
             |Obstacle { check, message, cure }| Finding::new(check, Severity::Refuse, message).cure(cure);
         let tables = self.tables.into_values().map(|tally| tally.result).collect();
-        Rewritten { tables, stopped_by: obstacle.or(failure).map(as_finding), unrestored }
+        Rewritten {
+            tables,
+            stopped_by: obstacle.or(failure).map(as_finding),
+            unrestored,
+            has_restored_balancing: false,
+        }
     }
 
     async fn read_targets(&mut self) -> Result<Vec<Target>, Obstacle> {

@@ -24,9 +24,27 @@ impl Watch {
 
     /// Returns the ranges and the settings as they are now.
     pub(super) async fn look(&self) -> Result<Observation, Obstacle> {
+        self.look_after(self.must_be_unlocked()).await
+    }
+
+    /// Like [`look`](Self::look), but passes over a repair that the rewrite will displace.
+    pub(super) async fn look_before_start(&self) -> Result<Observation, Obstacle> {
+        let must_be_free = async {
+            match self.must_be_unlocked().await {
+                Err(_) if self.cluster.running_last_part().await.is_some() => Ok(()),
+                result => result,
+            }
+        };
+        self.look_after(must_be_free).await
+    }
+
+    async fn look_after(
+        &self,
+        test: impl Future<Output = Result<(), Obstacle>>,
+    ) -> Result<Observation, Obstacle> {
         let deadline = self.cluster.0.access.observe_deadline();
         let looking = async {
-            self.must_be_unlocked().await?;
+            test.await?;
             let now =
                 survey(&*self.ports.facts, &self.first.gateway, queries_for_obstacles().collect()).await;
             let now = now.map_err(|error| Obstacle::unreadable(&error.chain()))?;

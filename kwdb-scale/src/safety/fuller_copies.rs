@@ -2,7 +2,7 @@
 
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
-use kwdb_scale_core::comparison::{Comparison, Effort};
+use kwdb_scale_core::comparison::{CRASH_CHECK, Comparison, Crash, Effort};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::safety::{Answer, Question};
@@ -50,6 +50,12 @@ impl Cluster {
         }
 
         // A count takes long and can crash a member, which is not worth it for an answer that is no anyway.
+        if !sampled.is_empty()
+            && answer.is_yes()
+            && let Some(crash) = self.crashes_in(&history, Some(observation)).first()
+        {
+            answer.objections.push(earlier_crash_objection(&sampled, crash));
+        }
         if !sampled.is_empty() && answer.is_yes() {
             let rows = self.compare_rows_with(observation, Effort::Proof, None, on_progress).await;
             judge_comparison(answer, untested, &sampled, &rows, observation);
@@ -125,6 +131,20 @@ fn incomplete_comparison_objection(nodes: &[NodeId], rows: &Comparison) -> Findi
     objection
         .cure("ask again once status shows that all members are up, and that no range lacks a replica")
         .retry(Retry::After(ASK_AGAIN))
+}
+
+fn earlier_crash_objection(nodes: &[NodeId], crash: &Crash) -> Finding {
+    let message = format!(
+        "it is unknown whether {} may have the best copy of time-series rows, and none are counted, because {}",
+        format_node_ids(nodes),
+        crash.describe()
+    );
+    let cure = format!(
+        "keep these disks; {}; ask again once it is removed, or a change has run with --accept {CRASH_CHECK}; or wipe \
+         them by hand once status --rows exits with 0",
+        crash.cure()
+    );
+    Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message).cure(cure).retry(Retry::NeedsPerson)
 }
 
 fn unknown_history_objection(why: &str) -> Finding {

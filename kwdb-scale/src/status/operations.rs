@@ -8,7 +8,7 @@ use crate::progress::NOT_SHARED;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::SavedSetting;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::policy::TIME_UNTIL_DEAD;
+use kwdb_scale_core::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
@@ -41,6 +41,8 @@ impl Cluster {
         // An unfinished repair may have left `server.time_until_store_dead` lowered.
         let lowered = unfinished.iter().find_map(|past| past.ledger().lowered_dead_time(observation));
         status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
+
+        status.findings.extend(history.balancing_holder(observation).map(held_balancing_finding));
 
         if is_history_known {
             status.leaving_without_record = nodes_leaving_without_record(&history, observation);
@@ -92,4 +94,16 @@ fn low_dead_time_finding(saved: &SavedSetting) -> Finding {
     );
     Finding::new("gone-known", Severity::Warn, message)
         .cure("stop no live member until that repair has ended or is undone")
+}
+
+fn held_balancing_finding(holder: &Past) -> Finding {
+    let message = format!(
+        "the {} keeps {TS_REBALANCE} false, because the rows of time-series replicas are not proven equal",
+        holder.goal()
+    );
+    let cure = match holder.why() {
+        Some(_) => "that operation switches it on once they are",
+        None => "kwscale rewrite-rows compares them, cures short replicas, and then switches it on",
+    };
+    Finding::new("ts-rebalance-off", Severity::Warn, message).cure(cure)
 }

@@ -389,7 +389,9 @@ impl Probe {
 
     pub(crate) fn after_warning(&self, warning: &Warning) {
         match warning.kind {
-            WarningKind::SettingKept => self.record().settings.excuse(warning.setting.as_ref().unwrap()),
+            WarningKind::SettingKept | WarningKind::BalancingOff => {
+                self.record().settings.excuse(warning.setting.as_ref().unwrap())
+            }
             // A resume repeats the hook, so only the journal of an ended operation can excuse it.
             WarningKind::HookFailed => {}
             WarningKind::NodeRestarted => self.record().outcomes.push(Outcome::NewNodeRestarted),

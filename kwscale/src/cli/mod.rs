@@ -212,7 +212,7 @@ pub(crate) struct ApplyArgs {
     /// The token that the plan printed. Required if the plan clears old data.
     #[arg(long, value_name = "TOKEN")]
     pub(crate) consent: Option<String>,
-    /// For a plan with --gone: do not count the rows of time-series replicas at the end.
+    /// For a plan with --gone: count no rows of time-series replicas, and leave their balancing alone.
     #[arg(long)]
     pub(crate) skip_row_count: bool,
     /// The directory of journals. The default is kwscale-journal beside cluster.toml. With a shared store,

@@ -100,7 +100,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     if exit == Exit::Refused && operation.ledger().yielded_to.is_empty() && !has_crashed_a_member {
         advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }
-    warn_never_start_again(ui, exit, &gone);
+    warn_never_start_again(ui, &operation.ledger(), &gone);
     if args.skip_row_count && exit == Exit::Done {
         ui.say("warning: no rows were counted; keep the disks of the lost machine until status --rows exits with 0");
     }

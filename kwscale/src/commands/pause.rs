@@ -63,7 +63,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
 
     Ok(match &past.ledger().ended {
         Some(End::Stopped(stopped)) if stopped.reason == StopReason::Suspended => Exit::Done,
-        Some(end) => crate::screen::outcome::exit_of(end),
+        Some(end) => crate::screen::outcome::exit_of_operation(past.ledger(), end),
         None => Exit::Stopped,
     })
 }

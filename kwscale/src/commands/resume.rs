@@ -84,10 +84,15 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         cluster.resume_with(&past, options).await?
     };
     let exit =
-        run_and_report(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
+        run_and_report(ui, global, &survey.journals, operation.clone(), args.journal.as_deref(), args.run)
+            .await?;
 
     if !args.undo && !is_being_undone(&past) {
-        warn_never_start_again(ui, exit, &describe_gone_machines(&cluster, &past.ledger().plan));
+        warn_never_start_again(
+            ui,
+            &operation.ledger(),
+            &describe_gone_machines(&cluster, &past.ledger().plan),
+        );
     }
     tidy_after_success(ui, global, &cluster, &survey.journals, exit).await;
     Ok(exit)

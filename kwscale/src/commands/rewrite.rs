@@ -39,10 +39,20 @@ pub(crate) async fn rewrite_rows(
         ui.say(warning);
     }
     if seen.tables_to_rewrite().next().is_none() {
-        let mut nothing = Rewritten::default();
+        // An operation may have left balancing off until such a comparison.
+        let may_change = (yes || ui.can_ask)
+            && seen.comparison.doubted_ranges().is_empty()
+            && seen.comparison.crashes.is_empty();
+        let mut nothing = if may_change {
+            cluster.rewrite_rows(&seen, report_progress(ui)).await?
+        } else {
+            Rewritten::default()
+        };
         nothing.unrestored.clone_from(&seen.unrestored);
         print(ui, &seen, &nothing)?;
-        return Ok(if seen.unrestored.is_some() { Exit::NeedsPerson } else { rows::exit_of(&seen) });
+
+        let needs_person = nothing.unrestored.is_some() || nothing.stopped_by.is_some();
+        return Ok(if needs_person { Exit::NeedsPerson } else { rows::exit_of(&seen) });
     }
 
     cluster.may_rewrite_rows(&seen).await?;
@@ -61,7 +71,9 @@ pub(crate) async fn rewrite_rows(
     print(ui, &seen, &rewritten)?;
 
     let exit = exit_of(&seen, &rewritten);
-    if exit == Exit::Done {
+    if exit == Exit::Done && rewritten.has_restored_balancing {
+        ui.say("next: send the last minutes before the cut again from their source");
+    } else if exit == Exit::Done {
         ui.say(format_args!(
             "next: send the last minutes before the cut again from their source, and switch balancing on:\n  \
              SET CLUSTER SETTING {TS_REBALANCE} = true;"
@@ -113,7 +125,13 @@ fn report_progress(ui: &Ui) -> impl FnMut(RewriteProgress) + Send {
 }
 
 fn print(ui: &Ui, seen: &RowStatus, rewritten: &Rewritten) -> Result<(), Failure> {
-    let Rewritten { tables, stopped_by, unrestored, .. } = rewritten;
+    let Rewritten { tables, stopped_by, unrestored, has_restored_balancing, .. } = rewritten;
+    if *has_restored_balancing {
+        ui.say(
+            "all replicas are equal, so the time-series balancing that an operation had left off is on again",
+        );
+    }
+
     if ui.json() {
         ui.print_json(&json!({
             "schema": "kwscale.rewrite/v1",
@@ -121,7 +139,10 @@ fn print(ui: &Ui, seen: &RowStatus, rewritten: &Rewritten) -> Result<(), Failure
             "tables": tables,
             "stopped_by": stopped_by,
             "unrestored": unrestored,
+            "has_restored_balancing": has_restored_balancing,
         }))?;
+    } else if let Some(finding) = stopped_by.as_ref().filter(|_| tables.is_empty()) {
+        ui.print(finding);
     } else if tables.is_empty() && !seen.are_other_tables_equal() {
         ui.print("nothing was written, but a replica may be short; see that status shows all members up, and try again");
     } else if tables.is_empty() {

@@ -113,7 +113,7 @@ pub(super) async fn run_and_report(
     args: RunArgs,
 ) -> Result<Exit, Failure> {
     let (end, outlook) = run(ui, global, &operation, given, args.events, args.until).await?;
-    let exit = exit_of(&end);
+    let exit = outcome::exit_of_operation(&operation.ledger(), &end);
 
     if args.events.is_some() {
         watch::print_exit_event(ui, exit, Some(&operation.snapshot()));
@@ -155,8 +155,9 @@ fn watch_signals(
         if first == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
             ui.say("pausing now, because the terminal has closed before the time of --until");
         } else {
-            // The removal of dead nodes cannot be paused.
-            let unless = if operation.ledger().plan.marks_dead_nodes() {
+            // The removal of dead nodes cannot be paused before the data is safe.
+            let ledger = operation.ledger();
+            let unless = if ledger.plan.marks_dead_nodes() && !ledger.is_data_safe() {
                 ""
             } else {
                 " unless you use the pause command"

@@ -1,10 +1,10 @@
 //! The warning about machines that were removed with `--gone`, and must never start again.
 
 use kwdb_scale::{Cluster, HostName};
+use kwdb_scale_core::execute::{End, Ledger};
 use kwdb_scale_core::host_facts::CONTAINER;
 use kwdb_scale_core::plan::Plan as CorePlan;
 
-use crate::failure::Exit;
 use crate::terminal::Ui;
 
 /// Lists the service and the stores that `cluster.toml` configures for each host that the plan removes with
@@ -37,8 +37,8 @@ fn describe_services_and_stores(cluster: &Cluster, name: &HostName) -> Option<St
 }
 
 /// After a successful removal with `--gone`, names the services and stores that must never be started again.
-pub(crate) fn warn_never_start_again(ui: &Ui, exit: Exit, machines: &[String]) {
-    if exit == Exit::Done {
+pub(crate) fn warn_never_start_again(ui: &Ui, ledger: &Ledger, machines: &[String]) {
+    if matches!(ledger.ended, Some(End::Done(_))) {
         for line in machines {
             ui.say(line);
         }

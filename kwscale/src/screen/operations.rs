@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::history::{describe_result, describe_running, describe_times_and_steps, operations_table};
 use super::next_steps::NextSteps;
-use super::outcome::exit_of;
+use super::outcome::exit_of_operation;
 use super::unfinished::Survey;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
@@ -114,7 +114,7 @@ impl<'a> Overview<'a> {
     pub(crate) fn entry(&self, past: &Past) -> Entry {
         Entry {
             past: past.clone(),
-            exit: past.ledger().ended.as_ref().map(|end| exit_of(end) as u8),
+            exit: past.ledger().ended.as_ref().map(|end| exit_of_operation(past.ledger(), end) as u8),
             journal: self.survey.path(past).display().to_string(),
             next: self.actions(past).commands(),
         }

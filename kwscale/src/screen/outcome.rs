@@ -49,7 +49,7 @@ pub(crate) fn show(
     actions: &NextSteps,
 ) -> Result<(), Failure> {
     let ledger = &*operation.ledger();
-    let exit = exit_of(end);
+    let exit = exit_of_operation(ledger, end);
     let snapshot = operation.snapshot();
     if !ui.json() {
         print_text(ui, ledger, end, actions, &snapshot);
@@ -111,6 +111,11 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
+/// A repair that is done still needs a person if its rows are not proven.
+pub(crate) fn exit_of_operation(ledger: &Ledger, end: &End) -> Exit {
+    if matches!(end, End::Done(_)) && ledger.are_rows_unproven() { Exit::NeedsPerson } else { exit_of(end) }
+}
+
 pub(crate) fn exit_of(end: &End) -> Exit {
     match end {
         End::Done(_) | End::Undone(_) => Exit::Done,
@@ -163,6 +168,9 @@ impl Ending<'_> {
         };
 
         match self.end {
+            End::Done(_) if self.ledger.are_rows_unproven() => {
+                format!("done{}, but the rows need a person: {}, {members}\n", took("in"), self.goal)
+            }
             End::Done(_) => format!("done{}: {}, {members}\n", took("in"), self.goal),
             End::Undone(_) => format!("undone{}: {}\n", took("in"), self.goal),
             End::Stopped(stopped) if stopped.reason == StopReason::Suspended => {

@@ -1882,7 +1882,7 @@ static CATALOGUE: &[Check] = &[
         source: "kv.allocator.ts_consider_rebalance.enabled",
         severities: Severities { scale_out: WARN, scale_in: NO, replace: WARN, nothing: NO },
         repair: Same,
-        inputs: &[Cluster, Rows],
+        inputs: &[Cluster, Journals, Rows],
         when: &[Plan, Start],
         subject: None,
         run: settings::check_ts_rebalance,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{Problem, balances_series, truncated_list};
 use crate::assess::{Change, Context, Remedy};
 use crate::comparison::{
-    Comparison, Effort, FailedCount, NoRewrite, ShortReplica, describe_failures, describe_loss,
+    CRASH_CHECK, Comparison, Effort, FailedCount, NoRewrite, ShortReplica, describe_failures, describe_loss,
     describe_suspicion, list_tables, may_cache_ranges, name_tables, rule_that_keeps_duplicates,
     series_ranges,
 };
@@ -41,6 +41,11 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     let mut text = rows.to_string();
     if cx.is_repair() && rows.short.is_empty() && !rows.is_complete() {
         text.push_str(&format!("; if another member has lost power, {}", cure_before_repair(cx)));
+    }
+    if cx.is_repair() && (rows.compared > 0 || rows.may_reach_more_later()) {
+        text.push_str(
+            "; time-series balancing is off until the repair has found all replicas equal at its end",
+        );
     }
 
     if !Effort::for_plan(&cx.request.operation).precedes_proof() {
@@ -146,7 +151,16 @@ pub(crate) fn advise_longer_counts(failed: &[FailedCount]) -> String {
 
 pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
     let crashes = cx.comparison().into_iter().flat_map(|rows| &rows.crashes);
-    crashes.map(|crash| Problem::new(crash.describe()).cure(crash.cure())).collect()
+    let mut problems = Vec::from_iter(crashes.map(|crash| Problem::new(crash.describe()).cure(crash.cure())));
+
+    for crash in &cx.details.earlier_crashes {
+        let message = format!("no rows are counted, because in an earlier operation {}", crash.describe());
+        let cure = format!("{}; to count its rows again, add --accept {CRASH_CHECK}", crash.cure());
+        problems.push(
+            Problem::new(message).cure(cure).warn_if(cx.is_repair() || cx.request.operation.takes_over()),
+        );
+    }
+    problems
 }
 
 /// Finds the setting of a rewrite left on. That refuses only a change that makes new replicas.

@@ -172,6 +172,15 @@ pub(super) fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
+    if let Some(holder) = &cx.details.balancing_held_by
+        && cx.request.options.redistribution != Redistribution::Off
+    {
+        return vec![Problem::new(format!(
+            "operation {holder} has left {TS_REBALANCE} false: time-series ranges are balanced onto the new node \
+             only once this change has found all replicas equal, and has switched that on"
+        ))];
+    }
+
     let consequence =
         "time-series ranges are not balanced onto the new node, which gets little or no such data";
     // A repair often follows a power cut, after which a person has switched balancing off on purpose.

@@ -8,7 +8,7 @@ use std::fmt;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, End, Ledger, Record, SavedSetting, StopReason};
 use crate::observation::Observation;
-use crate::policy::TIME_UNTIL_DEAD;
+use crate::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use crate::topology::{HostName, NodeId};
 
 /// Something that an operation has changed, or may have.
@@ -73,10 +73,12 @@ impl Ledger {
 
     /// Returns the settings that the undo of an older operation must leave alone. If this one is done, those
     /// are the ones that it has changed for good. If it is unfinished, that is
-    /// `server.time_until_store_dead`, while it has that lowered for a repair.
+    /// `server.time_until_store_dead`, while it has that lowered for a repair. In any state, it includes
+    /// time-series balancing while that is [held](Self::held_balancing).
     #[doc(hidden)]
     pub fn lasting_settings(&self) -> impl Iterator<Item = &String> {
         self.saved.keys().filter(|name| match &self.ended {
+            _ if *name == TS_REBALANCE && self.held_balancing().is_some() => true,
             Some(End::Done(_)) => self.keeps_setting(name),
             Some(End::Undone(_)) => false,
             Some(End::Stopped(_)) | None => *name == TIME_UNTIL_DEAD && !self.restored.contains(*name),
@@ -87,22 +89,22 @@ impl Ledger {
     /// low.
     #[doc(hidden)]
     pub fn lowered_dead_time(&self, observation: &Observation) -> Option<SavedSetting> {
-        let saved = self.restorable().remove(TIME_UNTIL_DEAD)?;
-        (observation.setting(TIME_UNTIL_DEAD) == Fact::Known(Some(&saved.ours))).then_some(saved)
+        self.unrestored(TIME_UNTIL_DEAD, observation)
     }
 
-    /// Returns the records with which this repair takes `server.time_until_store_dead` over from one that it
-    /// displaces. If that one restored it, members would be unaware of the dead stores again.
-    pub(in crate::execute) fn inherit_dead_time(
+    /// Returns the records with which this operation takes a setting over from an older one, with its first value.
+    /// Returns none if the setting no longer has the older one's value.
+    pub(in crate::execute) fn inherit(
         &self,
+        name: &str,
         older: &Ledger,
         observation: &Observation,
-    ) -> Option<Vec<Record>> {
-        if !self.plan.lowers_dead_time() || self.saved.contains_key(TIME_UNTIL_DEAD) {
-            return None;
+    ) -> Vec<Record> {
+        let Some(SavedSetting { old, ours }) = older.unrestored(name, observation) else { return Vec::new() };
+        if self.restorable().contains_key(name) {
+            return Vec::new();
         }
-        let SavedSetting { old, ours } = older.lowered_dead_time(observation)?;
-        let name = TIME_UNTIL_DEAD.to_owned();
+        let name = name.to_owned();
 
         let mut records = Vec::new();
         if let Some(stored) = older.stored.get(&name) {
@@ -111,7 +113,12 @@ impl Ledger {
         let result = ActResult::Done(format!("{name} is taken over from plan {}", older.plan.id));
         records.push(Record::Intent { step: self.cursor, act: Act::SetSetting { name, value: ours, old } });
         records.push(Record::Outcome { step: self.cursor, result });
-        Some(records)
+        records
+    }
+
+    fn unrestored(&self, name: &str, observation: &Observation) -> Option<SavedSetting> {
+        let saved = self.restorable().remove(name)?;
+        (observation.setting(name) == Fact::Known(Some(&saved.ours))).then_some(saved)
     }
 
     /// Returns `true` if this operation has changed the setting, and may still rely on its value. A finished

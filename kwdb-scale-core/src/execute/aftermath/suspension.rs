@@ -7,6 +7,7 @@ use crate::fact::Fact;
 use crate::journal::Ledger;
 use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
+use crate::policy::TS_REBALANCE;
 use crate::request::{Goal, NodeRef, Options, Request};
 use crate::topology::{NodeClass, NodeId};
 
@@ -92,9 +93,12 @@ impl Ledger {
     }
 
     /// Returns `true` if the operation has to [give way](crate::execute::Operation::give_way) before dead
-    /// nodes are removed: it has changed settings, or has marked a node that could take replicas.
+    /// nodes are removed: it has changed settings, or has marked a node that could take replicas. So has a repair
+    /// that only has its last part left.
     pub fn hinders_repair(&self, observation: &Observation) -> bool {
-        !self.restorable().is_empty() || !self.needed_for_repair(observation).is_empty()
+        self.is_data_safe()
+            || !self.restorable().is_empty()
+            || !self.needed_for_repair(observation).is_empty()
     }
 
     /// Returns the nodes that the operation recommissions when it gives way.
@@ -111,7 +115,11 @@ impl Ledger {
     /// its settings are restored, and its leaving nodes that can take replicas are members again.
     pub fn assume_gave_way(&self, observation: &mut Observation) {
         if let Fact::Known(settings) = &mut observation.settings {
-            for (name, saved) in self.restorable() {
+            let mut restored = self.restorable();
+            if self.held_balancing().is_some() {
+                restored.remove(TS_REBALANCE);
+            }
+            for (name, saved) in restored {
                 if let Some(value) = settings.get_mut(&name)
                     && *value == saved.ours
                     && let Some(old) = saved.old

@@ -54,7 +54,8 @@ impl Canceller {
     ///
     /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores
     /// the rate. Before that it waits for ranges that drop replicas, and for a drain or a stop that has
-    /// begun. The removal of dead nodes ignores this request.
+    /// begun. The removal of dead nodes ignores this request until its
+    /// [data is safe](crate::execute::Ledger::is_data_safe).
     pub fn suspend_at(&self, when: Timestamp) {
         let mut asked = self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner);
         *asked = Some(asked.map_or(when, |before| before.min(when)));

@@ -12,7 +12,7 @@ use jiff::SignedDuration;
 
 use super::observe::{ObserveOptions, observe_details, observe_hosts};
 use crate::assess::{Assessment, Finding, Input, Severity, When, copies_series, for_observation, run_checks};
-use crate::comparison::{Comparison, Effort};
+use crate::comparison::{CRASH_CHECK, Comparison, Crash, Effort};
 use crate::details::Details;
 use crate::execute::event::Checks;
 use crate::fact::Fact;
@@ -43,6 +43,11 @@ pub trait Caller: Send + Sync {
     /// that plan.
     async fn compare_rows(&self, _observation: &Observation, _effort: Effort) -> Option<Comparison> {
         None
+    }
+
+    /// Returns the members that a count of an earlier operation has crashed, unless a person has allowed another.
+    async fn earlier_crashes(&self, _observation: &Observation) -> Vec<Crash> {
+        Vec::new()
     }
 
     /// Learns the result of an operation's comparison, which decides whether it may copy ranges.
@@ -142,7 +147,16 @@ async fn gather_and_check(
         return judged;
     }
 
-    details.rows = caller.compare_rows(observation, Effort::for_plan(&request.operation)).await;
+    if !request.operation.accepts(CRASH_CHECK) {
+        details.earlier_crashes = caller.earlier_crashes(observation).await;
+    }
+    // A repair does not count the nodes that are gone.
+    if request.operation.is_repair() {
+        details.earlier_crashes.retain(|crash| !assessment.change.remove.contains(&crash.node));
+    }
+    if details.earlier_crashes.is_empty() {
+        details.rows = caller.compare_rows(observation, Effort::for_plan(&request.operation)).await;
+    }
     with_rules_of(caller, &own_findings, run_checks(when, observation, &details, request, policy))
 }
 

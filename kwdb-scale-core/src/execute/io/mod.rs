@@ -13,5 +13,6 @@ mod perform;
 mod reach;
 mod recorder;
 pub(super) mod seeds;
+pub(super) mod settings;
 pub(super) mod survey;
 mod watch;

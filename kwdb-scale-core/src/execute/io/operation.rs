@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use super::canceller::Canceller;
 use super::driver::{Advance, Driver};
 use super::inputs::Caller;
+use crate::comparison::Crash;
 use crate::execute::event::Progress;
 use crate::execute::machine::Machine;
 use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Purpose, Record};
@@ -245,7 +246,7 @@ impl Operation {
         }
     }
 
-    /// Lets this run of a repair count no rows. Has no effect on any other operation.
+    /// Lets a repair count no rows, also after a resume. Has no effect on any other operation.
     #[doc(hidden)]
     pub fn skip_row_counts(&mut self) {
         self.driver.machine.skip_row_counts();
@@ -274,10 +275,18 @@ impl Operation {
         self.driver.make_way = Mutex::new(Some(undo));
     }
 
-    /// Makes a repair take over the setting that a [displaced](Self::displace) repair has lowered.
+    /// Makes the operation take over the settings that must stay as they are: those of the operations that it
+    /// [displaces](Self::displace), and the balancing that `holder` [holds](Ledger::held_balancing).
     #[doc(hidden)]
-    pub fn inherit_from_displaced(&mut self, observation: &Observation) {
-        self.driver.machine.inherit_from_displaced(observation);
+    pub fn inherit_settings(&mut self, holder: Option<&Ledger>, observation: &Observation) {
+        self.driver.machine.inherit_settings(holder, observation);
+    }
+
+    /// Names the members that a count of another operation has crashed. This run counts nothing while one of them
+    /// is a member.
+    #[doc(hidden)]
+    pub fn note_crashes(&mut self, crashes: Vec<Crash>) {
+        self.driver.machine.note_crashes(crashes);
     }
 
     /// Returns the durable state.

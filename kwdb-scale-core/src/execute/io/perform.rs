@@ -11,6 +11,7 @@ use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
 use super::reach::connect_from;
+use super::settings;
 use crate::execute::event::{Begun, Look, Looked, Order, Statuses, scans_ranges, with_address};
 use crate::fact::Fact;
 use crate::installation::InstallHost;
@@ -419,16 +420,11 @@ async fn call_port(ports: &Ports, ledger: &Ledger, order: &Order) -> Result<ActR
     match &order.act {
         // The setting had no stored value, so reset it. Setting the old default explicitly would keep that
         // value after an upgrade.
-        Act::RestoreSetting { name, value } if ledger.stored.get(name) == Some(&None) => {
-            match ports.settings.reset(&via.sql_address, name).await {
-                Err(e) if e.kind() == PortErrorKind::Unsupported => {
-                    ports.settings.set(&via.sql_address, name, value).await?
-                }
-                result => result?,
-            }
+        Act::RestoreSetting { name, value } => {
+            settings::restore(ledger, &*ports.settings, &via.sql_address, name, value).await?;
             Ok(ActResult::Done(format!("{name} = {value}")))
         }
-        Act::SetSetting { name, value, .. } | Act::RestoreSetting { name, value } => {
+        Act::SetSetting { name, value, .. } => {
             ports.settings.set(&via.sql_address, name, value).await?;
             Ok(ActResult::Done(format!("{name} = {value}")))
         }

@@ -136,8 +136,8 @@ impl Machine {
     }
 
     fn schedule_pause(&mut self, when: Timestamp) {
-        // The removal of dead nodes is never paused.
-        if !self.state.ledger.plan.marks_dead_nodes() {
+        // The removal of dead nodes is never paused before the data is safe.
+        if !self.state.ledger.plan.marks_dead_nodes() || self.state.ledger.is_data_safe() {
             self.state.ending.pause_no_later_than(when);
             self.state.schedule.end_rest();
             self.sleep = None;

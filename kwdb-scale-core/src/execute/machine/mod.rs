@@ -27,6 +27,8 @@ use super::event::{Looked, Nudged, Order, Progress};
 use super::members::roll_call::RollCall;
 use super::state::ending::Course;
 use super::state::{Stage, State};
+use super::steps::stages::rows;
+use crate::comparison::Crash;
 use crate::journal::{Act, Ledger, Record};
 use crate::observation::{Observation, Reply};
 use crate::plan::{Plan, Step};
@@ -136,7 +138,7 @@ impl Machine {
 
     pub(in crate::execute) fn skip_row_counts(&mut self) {
         if self.state.is_repair() {
-            self.state.comparisons.skip_all();
+            self.record(Record::CountsSkipped);
         }
     }
 
@@ -157,8 +159,14 @@ impl Machine {
         self.must_make_way = true;
     }
 
-    pub(super) fn inherit_from_displaced(&mut self, observation: &Observation) {
-        self.state.others.bequeath_to(&self.state.ledger, observation);
+    pub(super) fn inherit_settings(&mut self, holder: Option<&Ledger>, observation: &Observation) {
+        self.state.comparisons.note_ranges(observation);
+        let will_hold = rows::repair::must_switch_balancing_off(&self.state);
+        self.state.others.bequeath_to(&self.state.ledger, holder, will_hold, observation);
+    }
+
+    pub(super) fn note_crashes(&mut self, crashes: Vec<Crash>) {
+        self.state.others.note_crashes(crashes);
     }
 
     pub(super) fn ledger(&self) -> &Ledger {

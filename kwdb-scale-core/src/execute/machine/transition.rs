@@ -158,10 +158,11 @@ impl Transition<'_> {
         self.state.enter(stage, self.at);
 
         if stage == Stage::Step && self.state.current_step().is_some() {
-            // This repair may replace an unfinished one that has lowered `server.time_until_store_dead`.
-            // First journal that the setting is now this repair's to restore.
+            // First journal the settings of older operations that are now this one's to restore. Balancing then
+            // waits for a proof that follows those records.
             for record in self.state.others.take_inheritance() {
                 self.record(record);
+                self.state.comparisons.outdate_proof();
             }
 
             let ledger = &self.state.ledger;
@@ -645,7 +646,11 @@ impl Transition<'_> {
     /// Warns of each short replica. Returns lines for the run's ending: the result of the last comparison of
     /// time-series rows, and those warnings.
     fn report_rows(&mut self) -> Vec<String> {
-        let warnings = self.state.ledger.short_replica_warnings();
+        let ledger = &self.state.ledger;
+        let mut warnings = ledger.short_replica_warnings();
+        warnings.extend(ledger.unproven_rows_warning());
+        warnings.extend(ledger.held_balancing_warning());
+
         let is_past_last_step = self.state.current_step().is_none();
         let last = self.state.comparisons.latest().filter(|_| is_past_last_step);
         let mut lines = Vec::from_iter(last.map(|comparison| comparison.to_string()));

@@ -9,7 +9,7 @@ use crate::warning::{Warning, WarningKind};
 
 impl Ledger {
     /// Returns the warnings that the journal preserves: failed hooks, units that are not enabled, streams
-    /// that may lack rows, short replicas, and members that a count has crashed.
+    /// that may lack rows, short replicas, members that a count has crashed, and rows that are not proven.
     pub fn warnings(&self) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(hook::failures(self));
         warnings.extend(self.not_enabled.iter().map(|host| enable::warning(self, host)));
@@ -19,6 +19,10 @@ impl Ledger {
             warnings.extend(self.short_replica_warnings());
         }
         warnings.extend(self.crashes.iter().map(Crash::warning));
+        warnings.extend(self.unproven_rows_warning());
+        if self.is_over() {
+            warnings.extend(self.held_balancing_warning());
+        }
         warnings
     }
 }

@@ -35,7 +35,7 @@ pub(in crate::execute) struct Comparisons {
     fewest_replicas: Option<usize>,
     /// The start time of each healthy member's process, at the last poll.
     processes: BTreeMap<NodeId, Timestamp>,
-    /// The change copies no time-series range, or it is a repair that counts no more.
+    /// The change copies no time-series range.
     is_needless: bool,
 
     wanted: Option<Effort>,
@@ -102,6 +102,11 @@ impl Comparisons {
 
     pub(in crate::execute) fn has_series(&self) -> bool {
         self.series_ranges() > 0
+    }
+
+    /// Returns `true` if a time-series range is known to have several replicas.
+    pub(in crate::execute) fn has_replicated_series(&self) -> bool {
+        self.fewest_replicas.is_some()
     }
 
     pub(in crate::execute) fn skip_all(&mut self) {

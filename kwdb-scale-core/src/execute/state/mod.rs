@@ -43,6 +43,7 @@ use super::members::witnesses::Witnesses;
 use super::moves::requests::Requests;
 use super::moves::sleepers::Sleepers;
 use crate::assess::Assessment;
+use crate::comparison::Crash;
 use crate::fact::Fact;
 use crate::journal::{End, Ledger, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -66,6 +67,8 @@ pub(super) struct State {
     pub(super) witnesses: Witnesses,
     pub(super) clearance: Clearance,
     pub(super) comparisons: Comparisons,
+    /// A repair has switched time-series balancing off in this run, has found it off, or has failed to write it.
+    pub(super) is_balancing_settled: bool,
     pub(super) stops: Stops,
     pub(super) restarts: Restarts,
     pub(super) gone: GoneMachines,
@@ -173,6 +176,7 @@ impl State {
             witnesses: Witnesses::default(),
             clearance,
             comparisons: Comparisons::default(),
+            is_balancing_settled: false,
             stops: Stops::default(),
             restarts: Restarts::default(),
             gone: GoneMachines::default(),
@@ -199,6 +203,11 @@ impl State {
     /// Returns `true` if the operation removes dead nodes.
     pub(super) fn is_repair(&self) -> bool {
         self.ledger.plan.request.operation.is_repair()
+    }
+
+    /// Returns the members that a count of this or another operation has crashed.
+    pub(super) fn crashes(&self) -> impl Iterator<Item = &Crash> {
+        self.ledger.crashes.iter().chain(self.others.crashes())
     }
 
     /// Returns `true` if an undo was accepted, and the guard still runs in its place.

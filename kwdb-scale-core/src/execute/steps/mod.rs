@@ -38,6 +38,7 @@ use super::guard::Phase;
 use super::state::work::Work;
 use super::state::{Stage, State};
 use crate::plan::Step;
+use crate::policy::TS_REBALANCE;
 use stages::{preflight, recheck, rows, suspend, undo};
 use vocabulary::setting;
 use vocabulary::verdict::{Ctx, Verdict};
@@ -52,6 +53,9 @@ pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
 
 fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.current_step(), &state.work) {
+        _ if state.stage == Stage::Step && rows::repair::must_switch_balancing_off(state) => {
+            setting::build_poll(state, at, TS_REBALANCE)
+        }
         (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(state), at),
         (_, Work::Recheck { .. }) => preflight::build_poll(state, recheck::checks(state), at),
         (_, Work::Rows(work)) => rows::prove::build_poll(state, work, at),
@@ -87,7 +91,8 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
 /// that it keeps between polls.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
     if ctx.state.stage == Stage::Step
-        && let Some(verdict) = hook::repeat_interrupted(ctx)
+        && let Some(verdict) =
+            hook::repeat_interrupted(ctx).or_else(|| rows::repair::switch_balancing_off(ctx))
     {
         return verdict;
     }
@@ -104,6 +109,11 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
             mark_gone::decide_lowering(ctx, work, &plan.gone())
         }
         (Some(Step::SetSetting { name, value }), _) => set_setting::ensure_set(ctx, name, value),
+        (Some(Step::RestoreSetting { name }), _)
+            if name == TS_REBALANCE && ctx.state.ledger.held_balancing().is_some() =>
+        {
+            Verdict::Done(format!("{name} stays false until the rows are compared"))
+        }
         (Some(Step::RestoreSetting { name }), _) => restore_setting::ensure_restored(ctx, name),
         (Some(Step::ClearData { host, nodes, stores, directories }), _) => {
             clear_data::decide(ctx, host, nodes, stores, directories)
@@ -117,6 +127,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::Install { host, installation }), _) => install::decide(ctx, host, installation),
         (Some(Step::Hook { hook, node }), _) => hook::decide(ctx, *hook, node),
         (Some(Step::Enable { host }), _) => enable::decide(ctx, host),
+        (Some(Step::AwaitBalance), _) if ctx.state.ledger.are_rows_unproven() => {
+            Verdict::Done("not waited for, because the rows are not proven".to_owned())
+        }
         (Some(Step::AwaitBalance), Work::Balance(work)) => {
             rows::compare_if_balancing_waits(ctx).unwrap_or_else(|| await_balance::decide(ctx, work))
         }

@@ -79,11 +79,15 @@ pub(super) fn decide(
     for view in &views {
         problems.extend(membership_problems(ctx, view, &expected));
     }
-    for id in left {
-        problems.extend(why_not_left(ctx, *id, finish, needed));
-    }
+    let not_left = Vec::from_iter(left.iter().filter_map(|id| why_not_left(ctx, *id, finish, needed)));
+    problems.extend_from_slice(&not_left);
     let leaving: BTreeSet<NodeId> = left.iter().copied().collect();
     problems.extend(health_problems(ctx, &leaving, count_usable_members(ctx)));
+
+    // A member that has ended the comparison of a repair may stay down, and its cure needs the lock.
+    if ctx.state.ledger.are_rows_unproven() && not_left.is_empty() {
+        ctx.state.notes.say_at_end(std::mem::take(&mut problems));
+    }
     if !problems.is_empty() {
         return verdict::await_preconditions(ctx, problems);
     }

@@ -1,45 +1,60 @@
 //! Keeps the controller from crashing a member again and again by counting its rows.
-
-use std::time::Duration;
+//!
+//! The journals have the crashes of operations. Every plan and every run heeds those, so a repair goes on without a
+//! count. Only the controller's memory has the crash of a plan, which therefore holds a repair back too.
 
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::Situation;
 use super::journals::is_repair;
-use crate::controller::limits::later;
 use crate::controller::{Alert, Decision};
-use crate::history::Why;
+use crate::history::{KnownCrash, Why};
 
-/// After this time, the liveness of a process that has ended has expired, and gossip knows of its successor.
-const UNTIL_CRASH_SHOWS: Duration = Duration::from_secs(60);
+pub(in crate::controller) fn crash_alert(known: &KnownCrash) -> Alert {
+    Alert::CountCrashed { node: known.crash.node, token: token_of(known) }
+}
+
+fn token_of(known: &KnownCrash) -> String {
+    format!("count-crashed-{}-{}", known.crash.node.0, known.seen_at.as_second())
+}
 
 impl Situation<'_> {
-    /// Returns the raised alerts for crashes that still stand. Each lasts until its node is removed, turns out
-    /// not to have crashed, or a person releases its token.
-    pub(super) fn crashes(&self) -> impl Iterator<Item = &Alert> {
-        self.memory.raised.iter().filter(|alert| {
-            let Alert::CountCrashed { node, token } = alert else { return false };
-            let is_removed =
-                self.observation.nodes.get(node).is_some_and(|node| node.class == NodeClass::Removed);
-            !is_removed && !self.has_outlived_count(*node) && !self.desired.released.contains(token)
-        })
+    /// Returns an alert for each member whose crash still stands. It lasts until the node is removed, turns out not
+    /// to have crashed, or a person allows another count.
+    pub(super) fn crash_alerts(&self) -> Vec<Alert> {
+        let mut alerts = Vec::new();
+        for alert in self.remembered_crashes().chain(self.journalled_crashes()).map(crash_alert) {
+            if !alerts.iter().any(|other| alert.has_same_cause(other)) {
+                alerts.push(alert);
+            }
+        }
+        alerts
     }
 
-    /// Returns `true` if the process that was counted is live again, so that it was only frozen or cut off.
-    fn has_outlived_count(&self, id: NodeId) -> bool {
-        let Some(counted) = self.memory.counted_processes.get(&id) else { return false };
-        let Some(node) = self.observation.nodes.get(&id) else { return false };
+    /// Returns `true` if a journal has a crash that would stop the next count, and no such crash needs a person.
+    pub(in crate::controller) fn must_allow_counts(&self) -> bool {
+        let would_stop = !self.history.standing_crashes(Some(self.observation), self.now).is_empty()
+            || self.history.unfinished().iter().any(|past| !past.ledger().crashes.is_empty());
+        would_stop && self.journalled_crashes().next().is_none()
+    }
 
-        self.memory.now >= later(counted.reported_at, UNTIL_CRASH_SHOWS)
-            && node.is_healthy() == Fact::Known(true)
-            && node.started_at == Fact::Known(counted.started_at)
+    fn journalled_crashes(&self) -> impl Iterator<Item = &KnownCrash> {
+        let standing = self.history.standing_crashes(Some(self.observation), self.now);
+        standing.into_iter().filter(|known| !self.is_released(known))
+    }
+
+    fn remembered_crashes(&self) -> impl Iterator<Item = &KnownCrash> {
+        self.memory.crashes.iter().filter(|known| !self.is_released(known))
+    }
+
+    fn is_released(&self, known: &KnownCrash) -> bool {
+        self.desired.released.contains(&token_of(known))
     }
 
     /// Calls a person in place of an action that would count a crashed node.
     pub(super) fn unless_it_counts_a_crashed_node(&self, decision: Decision) -> Decision {
         match self.crash_in_the_way_of(&decision) {
-            Some(alert) => Decision::CallPerson(alert.clone()),
+            Some(known) => Decision::CallPerson(crash_alert(known)),
             None => decision,
         }
     }
@@ -47,23 +62,27 @@ impl Situation<'_> {
     /// Returns an alert for the lost node, if `on_nodes` is its repair and a crash keeps that from beginning.
     pub(super) fn repair_held_back(&self, on_nodes: &Decision) -> Option<Alert> {
         let (Decision::Repair { node, .. } | Decision::Retire { node, .. }) = on_nodes else { return None };
-        let Alert::CountCrashed { node: crashed, token } = self.crash_in_the_way_of(on_nodes)? else {
-            return None;
-        };
+        let known = self.crash_in_the_way_of(on_nodes)?;
 
         let host = self.hosts.host_of(self.observation.nodes.get(node)?).cloned();
-        Some(Alert::RepairHeldBack { node: *node, host, crashed: *crashed, token: token.clone() })
+        Some(Alert::RepairHeldBack { node: *node, host, crashed: known.crash.node, token: token_of(known) })
     }
 
-    /// A node that is down is not counted, so it can be replaced.
-    fn crash_in_the_way_of(&self, decision: &Decision) -> Option<&Alert> {
+    fn crash_in_the_way_of(&self, decision: &Decision) -> Option<&KnownCrash> {
         if !self.begins_with_a_count(decision) {
             return None;
         }
-        self.crashes().find(|alert| {
-            let Alert::CountCrashed { node, .. } = alert else { return false };
-            self.observation.nodes.get(node).is_some_and(|node| node.is_available != Fact::Known(false))
-        })
+        let serves_repair = match decision {
+            Decision::Withdraw { operation, .. } => self.history.get(operation).is_some_and(is_repair),
+            _ => matches!(decision, Decision::Repair { .. } | Decision::Retire { .. }),
+        };
+
+        // A node that is down is not counted, so it can be replaced.
+        let is_up = |known: &&KnownCrash| {
+            let node = self.observation.nodes.get(&known.crash.node);
+            node.is_some_and(|node| node.is_available != Fact::Known(false))
+        };
+        self.remembered_crashes().find(is_up).or_else(|| self.journalled_crashes().find(|_| !serves_repair))
     }
 
     fn begins_with_a_count(&self, decision: &Decision) -> bool {

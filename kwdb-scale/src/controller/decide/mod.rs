@@ -6,7 +6,7 @@
 //!
 //! `difference.rs` compares the list with the nodes, `spares.rs` chooses hosts, `fence.rs` judges the plan
 //! before a fence, and `withdrawal.rs` gives a bad host up. `crashes.rs` withholds actions that would count a
-//! damaged node. `silence.rs` and `zones.rs` only raise alerts.
+//! damaged node. `rows.rs`, `silence.rs` and `zones.rs` only raise alerts.
 
 mod crashes;
 mod difference;
@@ -15,6 +15,7 @@ mod journals;
 mod members;
 mod nodes;
 mod operations;
+mod rows;
 mod silence;
 mod spares;
 mod withdrawal;
@@ -27,6 +28,7 @@ use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::NodeId;
 
+pub(super) use self::crashes::crash_alert;
 use self::difference::Difference;
 pub(super) use self::fence::Fences;
 pub(super) use self::journals::is_repair;
@@ -45,6 +47,8 @@ pub(super) struct Situation<'a> {
     pub(super) desired: &'a Desired,
     pub(super) limits: &'a Limits,
     pub(super) can_fence: bool,
+    /// The state of the balancing that an operation has left off. `None` if it was not read.
+    pub(super) is_balancing_on: Option<bool>,
     pub(super) memory: &'a Memory,
 }
 
@@ -165,7 +169,8 @@ impl Situation<'_> {
         alerts.extend(self.late_joins());
         alerts.extend(self.zone_majority());
         alerts.extend(self.stuck_operation());
-        alerts.extend(self.crashes().cloned());
+        alerts.extend(self.crash_alerts());
+        alerts.extend(self.unproven_rows());
         let held_back = self.repair_held_back(&needs.on_nodes);
         alerts.extend(held_back.clone());
 

@@ -202,3 +202,69 @@ async fn one_short_replica_among_a_thousand_tables_costs_one_comparison_of_all()
     assert_eq!(scene.count_operations().await, 1);
     assert_eq!(scene.world.node_on("n7"), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn crash_in_an_operation_outlasts_a_restart_of_the_controller() {
+    let mut scene = scene_with_time_series().await;
+    scene
+        .world
+        .when(|model| model.membership_status(NodeId(5)).is_some(), |model| model.tear_files(NodeId(2)));
+    scene.list_as_member("n7");
+    let plan = scene.cluster.plan(Change::add(["n7"]).await_balance(false)).await.unwrap();
+    let stopped = scene.cluster.start(plan.by("controller:earlier")).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::CountCrashed), "{stopped}");
+
+    scene.world.restart("n2");
+    scene.world.cluster().lose_rows(NodeId(2));
+    rewrite_rows(&scene.world);
+    let spy = scene.restart_with_spy_on_row_counts().await;
+    scene.run_for(20 * MINUTE).await;
+    assert_eq!(scene.alert_log(), "raised `count-crashed`");
+    assert_eq!(spy.take_counts().len(), 0);
+
+    let (_, token) = scene.crash_alert().unwrap();
+    scene.site.state().released.push(token);
+    scene.run_for(20 * MINUTE).await;
+    assert!(scene.cluster.unfinished().await.unwrap().is_empty());
+    assert_eq!(scene.controller.alerts(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_that_finds_a_short_replica_calls_a_person_until_balancing_is_on() {
+    let mut scene = scene_with_time_series().await;
+    scene.world.kill("n3");
+    scene.run_for(UNTIL_LOST / 2 + 10 * MINUTE).await;
+    scene.world.cluster().lose_rows(NodeId(2));
+
+    scene.run_for(UNTIL_LOST).await;
+    assert_eq!(scene.alert_log(), "raised `rows-unproven`");
+
+    rewrite_rows(&scene.world);
+    let seen = scene.cluster.compare_rows(|_, _| {}).await.unwrap();
+    assert!(scene.cluster.rewrite_rows(&seen, drop).await.unwrap().has_restored_balancing);
+    scene.run_for(5 * MINUTE).await;
+    assert_eq!(scene.controller.alerts(), []);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn repair_does_not_wait_for_the_paused_comparison_of_an_earlier_one() {
+    let mut scene = scene_with_time_series().await;
+    slow_down_counts(&scene.world, Duration::from_secs(2));
+    scene.world.kill("n3");
+    scene.world.advance(MINUTE);
+    let plan = scene.cluster.plan(Change::replace(["n3"], ["n7"]).gone()).await.unwrap();
+    let first = scene.cluster.start(plan).await.unwrap();
+    while !first.ledger().is_data_safe() {
+        tokio::task::yield_now().await;
+    }
+    first.suspend().unwrap();
+    first.wait().await.unwrap_err();
+
+    scene.world.kill("n4");
+    scene.run_for(UNTIL_LOST + HOUR).await;
+
+    assert_eq!(scene.fenced_hosts(), "n4");
+    assert!(scene.cluster.unfinished().await.unwrap().is_empty());
+    assert_eq!(scene.controller.alerts(), []);
+}

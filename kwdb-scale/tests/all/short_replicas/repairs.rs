@@ -25,7 +25,7 @@ async fn short_survivor_only_warns_and_a_rewrite_after_the_repair_cures_it() {
     assert!(finding.message.starts_with("node 2 lacks"), "{finding}");
 
     let proof = plant.start(repair()).await.wait().await.unwrap();
-    assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
+    assert!(proof.unproven_rows().is_some() && proof.to_string().contains("keep its disks"), "{proof}");
     rewrite_rows(&plant.world);
 }
 

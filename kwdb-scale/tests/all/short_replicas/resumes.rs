@@ -147,12 +147,14 @@ async fn old_release_is_undone_and_then_plans_the_cure() {
 
     let stopped = plant.resume().await.wait().await.unwrap_err();
     let Cure::Person(advice) = &stopped.outlook().cures[0] else { panic!("{stopped}") };
-    assert!(advice.starts_with("undo this operation, then plan again"), "{advice}");
-    assert!(advice.contains("can copy short replicas over good ones"), "{advice}");
+    assert!(advice.starts_with("undo this operation"), "{advice}");
 
     let undo = plant.cluster.unfinished().await.unwrap().remove(0).undo().await.unwrap();
     undo.wait().await.unwrap();
-    plant.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
+    assert_eq!(
+        plant.world.cluster().stored_setting("kv.allocator.ts_consider_rebalance.enabled"),
+        Some("false")
+    );
 
     let refusal = plant.cluster.plan_within(Change::remove(["n4"]), 10 * MINUTE).await.unwrap_err();
     let Cure::Plan(cure) = refusal.cures().remove(0) else { panic!("{refusal}") };

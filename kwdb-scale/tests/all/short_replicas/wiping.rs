@@ -31,6 +31,14 @@ async fn short_replica_that_the_plan_of_a_repair_has_missed_keeps_the_disks() {
     assert!(answer.to_string().contains("best copy"), "{answer}");
 }
 
+/// The plan has its sample, and the comparison at the end fails.
+async fn repair_with_failing_counts(plant: &Plant) {
+    let plan = plant.cluster.plan(repair()).await.unwrap();
+    plant.counter.set(Counting::Fails);
+    plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
+    plant.counter.set(Counting::Works);
+}
+
 async fn ask_about_n3(plant: &Plant) -> (bool, serde_json::Value) {
     verdict_of(&plant.cluster.safe_to_wipe(["n3"]).await.unwrap())
 }
@@ -44,7 +52,7 @@ fn verdict_of(answer: &Answer) -> (bool, serde_json::Value) {
 #[tokio::test(start_paused = true)]
 async fn yes_needs_a_comparison_of_all_ranges_unless_none_is_possible() {
     let plant = plant_without_n3().await;
-    plant.start(repair()).await.wait().await.unwrap();
+    repair_with_failing_counts(&plant).await;
 
     for (counting, expected) in [
         (Counting::Fails, (false, json!([]))),
@@ -61,7 +69,7 @@ async fn yes_needs_a_comparison_of_all_ranges_unless_none_is_possible() {
 async fn member_that_dies_before_or_during_the_comparison_makes_a_no_until_it_is_back() {
     for dies_after in [Duration::ZERO, MINUTE + Duration::from_secs(10)] {
         let plant = plant_without_n3().await;
-        plant.start(repair()).await.wait().await.unwrap();
+        repair_with_failing_counts(&plant).await;
         let address = SimHost::numbered(2).address;
         plant.world.at(plant.world.now() + dies_after, move |model| assert!(model.kill_node(&address)));
         plant.world.advance(MINUTE);
@@ -92,7 +100,8 @@ async fn rows_are_compared_after_a_repair_that_had_nothing_left_to_copy() {
 async fn rows_are_untested_if_no_repair_has_counted_them() {
     let plant = plant_without_n3().await;
     let review = plant.cluster.review(ReviewRequest::new(repair()).without_counting()).await.unwrap();
-    plant.cluster.start(review.into_plan().unwrap()).await.unwrap().wait().await.unwrap();
+    let order = kwdb_scale::Start::from(review.into_plan().unwrap()).without_counting();
+    plant.cluster.start(order).await.unwrap().wait().await.unwrap();
     assert_eq!(ask_about_n3(&plant).await, (true, json!(["rows"])));
 
     // This node is removed by hand, so no journal knows of it.
@@ -119,7 +128,7 @@ async fn plan_does_not_delete_a_store_that_may_have_the_best_copy() {
 #[tokio::test(start_paused = true)]
 async fn plan_deletes_the_store_of_a_sampled_repair_only_behind_a_comparison_of_all() {
     let plant = plant_without_n3().await;
-    plant.start(repair()).await.wait().await.unwrap();
+    repair_with_failing_counts(&plant).await;
     let reuse = Change::add(["n3"]).old_data(OldData::Delete);
 
     let refusal = plant.cluster.plan(reuse.clone().short_replicas(ShortReplicas::Ignore)).await.unwrap_err();
@@ -147,7 +156,6 @@ async fn answer_is_no_while_the_repair_runs_and_counts_nothing() {
 #[tokio::test(start_paused = true)]
 async fn repair_that_has_compared_all_ranges_needs_no_further_count() {
     let plant = plant_without_n3().await;
-    slow_down_counts(&plant.world, Duration::ZERO);
     plant.start(repair()).await.wait().await.unwrap();
     plant.counter.take_counts();
 

@@ -20,7 +20,8 @@ use crate::host_facts::StoreContent;
 use crate::journal::StopReason;
 use crate::observation::{Observation, full_survey, view_survey};
 use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
-use crate::request::Request;
+use crate::policy::TS_REBALANCE;
+use crate::request::{Redistribution, Request};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
 /// Number of polls that must find a mismatch before the plan is refused. At the default interval of 2 s, they
@@ -90,7 +91,14 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
 
     let plan = ctx.plan();
     let Some(assessment) = ctx.assessment.take() else { return Verdict::Again };
-    let now = Fingerprint::of(ctx.obs, &[]);
+    let mut now = Fingerprint::of(ctx.obs, &[]);
+    // An earlier repair may have switched balancing on or off since. No step of this one rests on it.
+    if ctx.state.is_repair()
+        && plan.request.options.redistribution == Redistribution::Leave
+        && let Some(planned) = plan.fingerprint.settings.get(TS_REBALANCE)
+    {
+        now.settings.insert(TS_REBALANCE.to_owned(), planned.clone());
+    }
     let mut drift = plan.fingerprint.drift(&now);
     // A comparison can take hours, so it survives a restart of each member.
     if ctx.state.comparisons.latest().is_none() && ctx.state.ledger.counts.is_empty() {

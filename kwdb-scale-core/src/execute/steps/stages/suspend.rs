@@ -199,14 +199,8 @@ pub(in crate::execute) fn decide_continuation(
         return Verdict::Again;
     }
 
-    let plan = ctx.plan();
-    for step in plan.steps.iter().take(ctx.state.ledger.cursor) {
-        if let Step::SetSetting { name, value } = step
-            && RATE_SETTINGS.contains(&name.as_str())
-            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
-        {
-            return verdict;
-        }
+    if let Some(verdict) = set_planned_rates(ctx) {
+        return verdict;
     }
 
     for name in ctx.state.ledger.switched_off.clone() {
@@ -215,6 +209,22 @@ pub(in crate::execute) fn decide_continuation(
         }
     }
     Verdict::Done("the pause has ended, and balancing is as before".to_owned())
+}
+
+/// Sets the rates again that earlier steps have set, and that later ones restore.
+pub(super) fn set_planned_rates(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let plan = ctx.plan();
+    let (done, ahead) = plan.steps.split_at_checked(ctx.state.ledger.cursor)?;
+    for step in done {
+        if let Step::SetSetting { name, value } = step
+            && RATE_SETTINGS.contains(&name.as_str())
+            && ahead.contains(&Step::RestoreSetting { name: name.clone() })
+            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
+        {
+            return Some(verdict);
+        }
+    }
+    None
 }
 
 /// Judges the checks before a paused operation copies ranges again. Returns `None` if they pass, a wait while

@@ -27,7 +27,7 @@ use crate::execute::steps::vocabulary::view::{
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
-use crate::policy::TIME_UNTIL_DEAD;
+use crate::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId};
 use crate::util::time::later;
@@ -240,10 +240,16 @@ fn describe_marks(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>, removed: &BT
 fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     work.settings.clear();
     for name in ctx.state.ledger.temporary_settings().keys().rev() {
+        // The result warns of balancing that stays off.
+        if name == TS_REBALANCE && ctx.state.ledger.held_balancing().is_some() {
+            continue;
+        }
         if ctx.state.others.is_setting_ceded(name) {
             let text = format!("{name} stays as a newer operation has set it");
             // A newer repair restores the setting that it has taken over.
-            if name != TIME_UNTIL_DEAD {
+            let is_taken_over =
+                name == TIME_UNTIL_DEAD || (name == TS_REBALANCE && ctx.state.ending.gives_way());
+            if !is_taken_over {
                 ctx.warn_without_note(Warning::new(WarningKind::SettingKept, &text).with_setting(name));
             }
             work.settings.insert(0, text);

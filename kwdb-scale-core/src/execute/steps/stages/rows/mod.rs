@@ -6,6 +6,7 @@
 
 mod cure;
 pub(in crate::execute) mod prove;
+pub(in crate::execute) mod repair;
 pub(in crate::execute) mod stops;
 
 use crate::assess::{Assessment, Finding};
@@ -21,12 +22,14 @@ pub(in crate::execute) fn is_due(state: &State, obs: &Observation) -> bool {
     let State { comparisons, ledger, .. } = state;
     let is_proven = comparisons.has_proof_for(&ledger.plan.steps, ledger.cursor)
         && comparisons.find_fallen(obs).is_empty();
-    comparisons.are_needed() && !is_proven
+    let is_needed = comparisons.are_needed() || ledger.held_balancing().is_some();
+    is_needed && ledger.may_count() && !is_proven
 }
 
-/// Returns `true` if the next mark or join must wait for a comparison. That of a repair never does.
+/// Returns `true` if the next mark or join must wait for a comparison. A repair waits for none until its data
+/// is safe.
 pub(in crate::execute) fn is_due_before_move(state: &State, obs: &Observation) -> bool {
-    is_due(state, obs) && !state.is_repair()
+    is_due(state, obs) && !repair::is_urgent(state)
 }
 
 /// Compares again at once if a member has gone down or restarted while the checks follow a comparison. They would
@@ -81,16 +84,23 @@ pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) ->
         state.comparisons.put_result_aside();
     }
 
-    let may_count =
-        !state.is_repair() && !state.ledger.ignores_short_replicas() && state.ledger.crashes.is_empty();
+    let may_count = !repair::is_urgent(state)
+        && !state.ledger.ignores_short_replicas()
+        && state.crashes().next().is_none();
     if may_count && state.comparisons.is_midway_due(ctx.at) {
         state.comparisons.want(Effort::Midway);
     }
     verdict
 }
 
-/// Proves the rows before a wait for balance, if balancing is off until they are.
+/// Proves the rows before a wait for balance, if balancing is off until they are. A repair always does.
 pub(in crate::execute) fn compare_if_balancing_waits(ctx: &Ctx<'_>) -> Option<Verdict> {
-    let is_held = ctx.state.ledger.holds_balancing_for_rows() && is_due(ctx.state, ctx.obs);
-    is_held.then_some(Verdict::Compare(Occasion::Move))
+    let ledger = &ctx.state.ledger;
+    if !is_due(ctx.state, ctx.obs) {
+        return None;
+    }
+    if ctx.state.is_repair() && !ledger.are_rows_proven() {
+        return Some(Verdict::Compare(Occasion::End));
+    }
+    ledger.holds_balancing_for_rows().then_some(Verdict::Compare(Occasion::Move))
 }

@@ -6,7 +6,7 @@
 
 use jiff::Timestamp;
 
-use super::{cure, stops};
+use super::{cure, repair, stops};
 use crate::comparison::{Comparison, Effort};
 use crate::execute::event::{Look, Progress};
 use crate::execute::state::work::Proving;
@@ -18,7 +18,7 @@ use crate::execute::steps::vocabulary::setting::{current_value, unless_done};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::execute::steps::vocabulary::view::{count_usable_members, health_problems, poll_gateways};
 use crate::fact::Fact;
-use crate::journal::Stopped;
+use crate::journal::{Record, Stopped};
 use crate::observation::full_survey;
 use crate::policy::{MIN_MEMBERS, TS_REBALANCE};
 use crate::rows::Query;
@@ -33,6 +33,7 @@ pub(in crate::execute) fn build_poll(state: &State, work: &Proving, at: Timestam
     queries.retain(|query| !matches!(query, Query::Jobs));
     queries.push(Query::StoredSettings(vec![TS_REBALANCE.to_owned()]));
     queries.extend(cure::query(work));
+    queries.extend(repair::queries(state));
     poll_gateways(state, at, &queries, &[Query::Liveness])
 }
 
@@ -44,11 +45,12 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, work: &mut Proving) -> Verdi
         return Verdict::Done("the pause has interrupted the comparison of rows".to_owned());
     }
 
+    if repair::is_urgent(ctx.state) {
+        return repair::finish_urgent_part(ctx);
+    }
+
     match prove(ctx, work, occasion) {
-        Verdict::Stop(stopped) if ctx.state.is_repair() => {
-            ctx.state.comparisons.skip_all();
-            go_on_unproven(ctx, stopped)
-        }
+        Verdict::Stop(stopped) if ctx.state.is_repair() => repair::give_up_proof(ctx, stopped),
         // A stop would leave the node marked, and KWDB would go on emptying it without supervision.
         Verdict::Stop(stopped) if occasion == Occasion::Midway => {
             ctx.state.comparisons.end_midway_counts();
@@ -80,8 +82,10 @@ fn prove(ctx: &mut Ctx<'_>, work: &mut Proving, occasion: Occasion) -> Verdict {
                 Verdict::Again
             })
         }
-        None if occasion == Occasion::Midway => restore_balancing(ctx)
-            .unwrap_or_else(|| Verdict::Done("the short copies are replaced".to_owned())),
+        None if occasion == Occasion::Midway => {
+            let restoring = if ctx.state.ledger.is_balancing_held() { None } else { restore_balancing(ctx) };
+            restoring.unwrap_or_else(|| Verdict::Done("the short copies are replaced".to_owned()))
+        }
         Some((result, effort)) => judge(ctx, work, occasion, &result, effort),
         None => compare_once_members_are_up(ctx, work),
     }
@@ -124,7 +128,7 @@ fn judge(
         return outrun_changes(ctx, work, result);
     }
 
-    if let Some(verdict) = restore_balancing(ctx) {
+    if let Some(verdict) = release_balancing(ctx, result, effort) {
         return verdict;
     }
     let is_current = is_judged_here || result.changed.is_empty();
@@ -137,6 +141,25 @@ fn restore_balancing(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         return None;
     }
     unless_done(ensure_restored(ctx, TS_REBALANCE))
+}
+
+/// Restores the balancing that was off for the rows. If it is held, that needs a proof of all ranges.
+fn release_balancing(ctx: &mut Ctx<'_>, result: &Comparison, effort: Effort) -> Option<Verdict> {
+    let ledger = &ctx.state.ledger;
+    let needs_proof = ledger.admitted && (ledger.is_balancing_held() || ctx.state.is_repair());
+    let has_doubts = result.differing().next().is_some() || !result.failed.is_empty() || result.awaits_health;
+    if needs_proof && (has_doubts || !effort.is_proof()) {
+        let stopped = stops::until_healthy(ctx.state, &result.to_string());
+        return ctx.state.is_repair().then_some(Verdict::Stop(stopped));
+    }
+
+    if let Some(verdict) = repair::prepare_for_balance(ctx).or_else(|| restore_balancing(ctx)) {
+        return Some(verdict);
+    }
+    if needs_proof {
+        ctx.records.push(Record::RowsProven { is_complete: result.are_all_equal() });
+    }
+    None
 }
 
 /// Returns `true` if the replicas that were left out can be counted soon. Those of a member that is down cannot,
@@ -199,7 +222,7 @@ fn await_fallen(ctx: &mut Ctx<'_>, work: &mut Proving, fallen: Vec<NodeId>) -> V
     ctx.state.comparisons.put_result_aside();
     for node in &fallen {
         let falls = ctx.state.comparisons.note_fall(*node);
-        if falls > MOST_FALLS || ctx.state.is_repair() {
+        if falls > MOST_FALLS {
             let why = format!(
                 "{} has gone down while the time-series rows were compared",
                 name(&ctx.state.ledger, *node)

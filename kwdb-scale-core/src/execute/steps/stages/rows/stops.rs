@@ -8,7 +8,6 @@ use crate::execute::state::State;
 use crate::journal::{StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::Step;
-use crate::policy::TS_REBALANCE;
 use crate::topology::NodeClass;
 
 /// Returns the stop for the members that a count has crashed, unless `obs` shows that they have been removed.
@@ -16,7 +15,7 @@ pub(in crate::execute) fn for_crashes(state: &State, obs: Option<&Observation>) 
     let is_removed = |crash: &&Crash| {
         obs.and_then(|obs| obs.nodes.get(&crash.node)).is_some_and(|node| node.class == NodeClass::Removed)
     };
-    let mut crashes = state.ledger.crashes.iter().filter(|crash| !is_removed(crash));
+    let mut crashes = state.crashes().filter(|crash| !is_removed(crash));
     let first = crashes.next()?;
 
     let again = if state.ledger.admitted { "resume" } else { "make a new plan" };
@@ -33,10 +32,7 @@ pub(in crate::execute) fn for_crashes(state: &State, obs: Option<&Observation>) 
 pub(super) fn for_short_replicas(state: &State, obs: &Observation, result: &Comparison) -> Stopped {
     let advice = match advise_rewrite(obs) {
         Some(rewrite) => format!("{rewrite}; then resume"),
-        None => format!(
-            "undo this operation, then plan again; the undo lets KWDB balance, which can copy short replicas over \
-             good ones, so at once SET CLUSTER SETTING {TS_REBALANCE} = false"
-        ),
+        None => "undo this operation, which leaves time-series balancing off; then plan again".to_owned(),
     };
     stop(state, StopReason::ShortReplica, &describe_loss(&result.short), list(state, &result.short), advice)
 }
@@ -96,7 +92,7 @@ fn list(state: &State, items: &[impl ToString]) -> Vec<String> {
 fn stop(state: &State, reason: StopReason, why: &str, evidence: Vec<String>, advice: String) -> Stopped {
     let (reason, message) = if !state.ledger.admitted {
         (StopReason::Refused, format!("{why}; nothing was done"))
-    } else if state.ledger.suspended.is_some() {
+    } else if state.ledger.suspended.is_some() && !state.is_repair() {
         (StopReason::Suspended, format!("still paused: {why}"))
     } else if matches!(state.current_step(), Some(Step::Join { .. } | Step::Mark { .. })) {
         (reason, format!("no further node was marked or started: {why}"))

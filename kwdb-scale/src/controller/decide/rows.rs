@@ -1,0 +1,29 @@
+//! Raises an alert while an operation has left the rows of time-series replicas unproven.
+
+use super::Situation;
+use crate::controller::Alert;
+use crate::history::Past;
+
+impl Situation<'_> {
+    pub(super) fn unproven_rows(&self) -> Option<Alert> {
+        let holder = self.history.last_balancing_holder();
+        // If the user has switched balancing off, a repair has no setting to hold.
+        let is_unproven =
+            |past: &&Past| past.ledger().are_rows_unproven() && !self.history.has_successor(past);
+        let past = holder.or_else(|| self.history.operations().find(is_unproven))?;
+
+        let is_its_alert = |alert: &&Alert| matches!(alert, Alert::RowsUnproven { .. });
+        let raised = self.memory.raised.iter().find(is_its_alert).cloned();
+        if self.desired.released.contains(past.id()) || self.is_balancing_on == Some(true) {
+            return None;
+        }
+
+        // An operation that has inherited the setting neither raises nor clears the alert before its end.
+        let is_open = past.why().is_some() || (holder.is_some() && self.is_balancing_on.is_none());
+        if is_open {
+            raised
+        } else {
+            Some(Alert::RowsUnproven { goal: past.goal(), token: past.id().to_owned() })
+        }
+    }
+}
