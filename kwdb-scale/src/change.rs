@@ -11,7 +11,6 @@ use kwdb_scale_core::request::{
 use kwdb_scale_core::topology::HostName;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
 use crate::spec::SpecError;
 
 /// A requested membership change. Nodes are identified by host name or by id.
@@ -273,9 +272,9 @@ impl From<Goal> for Change {
 }
 
 /// Fails if one of `names` is no risk that can be accepted.
-pub(crate) fn must_be_acceptable(names: &BTreeSet<String>) -> Result<(), Error> {
+pub(crate) fn must_be_acceptable(names: &BTreeSet<String>) -> Result<(), SpecError> {
     for name in names {
-        Risk::named(name).map_err(|error| Error::Spec(SpecError::new(None, error.to_string())))?;
+        Risk::named(name).map_err(|error| SpecError::new(None, error.to_string()))?;
     }
     Ok(())
 }

@@ -186,7 +186,7 @@ impl Cluster {
         work: WorkUnderLock<'a>,
     ) -> BoxFuture<'a, Result<Operation, Error>> {
         Box::pin(async move {
-            must_be_acceptable(&options.accepted)?;
+            must_be_acceptable(&options.accepted).map_err(Error::Spec)?;
             let _delays_close = self.0.admission.enter().await?;
             let by = options.by.unwrap_or_else(operator);
             let ledger = past.ledger();

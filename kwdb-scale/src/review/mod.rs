@@ -181,7 +181,7 @@ impl Cluster {
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
         let Change { goal, options } = change;
         let mut extra = goal.extra_options();
-        must_be_acceptable(&extra.accepted)?;
+        must_be_acceptable(&extra.accepted).map_err(Error::Spec)?;
         extra.hooks = self.configured_hooks();
         let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
 
