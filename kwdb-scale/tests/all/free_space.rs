@@ -84,3 +84,28 @@ async fn scale_out_names_a_new_disk_that_is_full() {
     assert_eq!(warning.node, Some(NodeId(4)));
     assert!(proof.to_string().contains("% full"), "{proof}");
 }
+
+#[tokio::test]
+async fn later_round_marks_no_node_if_the_disk_of_its_new_node_has_filled() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(4));
+    world.add_host(SimHost::numbered(5));
+    world.advance(Duration::from_secs(120));
+    let fill = Fault::Falsify(Arc::new(move |_, answer| {
+        let Rows::Stores(stores) = &mut answer.rows else { return };
+        for store in stores.iter_mut().filter(|store| store.node_id == NodeId(5)) {
+            store.available = Some(20 * MIB);
+        }
+    }));
+    let facts = Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, fill));
+    let builder =
+        ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+    let cluster = builder.build().await.unwrap();
+
+    let plan = cluster.plan(Change::replace(["n1", "n2"], ["n4", "n5"]).one_by_one()).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+    let stopped = operation.wait().await.unwrap_err();
+
+    assert!(stopped.to_string().contains("no node was marked"), "{stopped}");
+    assert_eq!(operation.ledger().marked, [NodeId(1)].into());
+}
