@@ -61,7 +61,8 @@ async fn change_is_refused_while_queries_could_read_its_empty_replicas() {
 
 async fn assert_refuses_only_what_is_not_accepted_or_urgent(world: &World, check: &str) {
     let cluster = Cluster::simulated(world);
-    let severity_for = async |change| cluster.review(change).await.unwrap().assessment.verdicts()[check];
+    let severity_for =
+        async |change| *cluster.review(change).await.unwrap().assessment.verdicts().get(check).unwrap();
 
     for change in [Change::add(["n5"]), Change::remove(["n4"])] {
         assert_eq!(severity_for(change.clone()).await, Severity::Refuse);

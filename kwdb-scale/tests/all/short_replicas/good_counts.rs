@@ -61,7 +61,7 @@ impl Plant {
     /// Returns a holder of a range, and the one member of four that is none.
     fn holder_and_other(&self, range: RangeId) -> (NodeId, NodeId) {
         let holders = self.holders(range);
-        (holders[0], (1..=4).map(NodeId).find(|node| !holders.contains(node)).unwrap())
+        (*holders.first().unwrap(), (1..=4).map(NodeId).find(|node| !holders.contains(node)).unwrap())
     }
 }
 
