@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::count::Counter;
-use super::standings::{Skip, Standing};
+use super::standings::{Skip, Standing, Standings};
 use super::view::View;
 use crate::comparison::{EqualRanges, GoodCounts, series_ranges};
 use crate::observation::Observation;
@@ -107,73 +106,77 @@ impl Keeper {
         let changed_at = self.log.as_ref()?.changed.get(&range)?;
         Some(self.listed.as_ref()?.listed_at().duration_since(*changed_at))
     }
-}
 
-impl Counter<'_> {
-    /// Counts the ranges with a good count as equal.
-    pub(super) async fn reuse_good_counts(&mut self) {
-        let Some(keeper) = &mut self.keeper else { return };
-        keeper.list(&self.view, keeper.earlier.oldest()).await;
+    /// Gives the ranges with a good count the standing of equal ones.
+    pub(super) async fn reuse_good_counts(&mut self, view: &View<'_>, standings: &mut Standings) {
+        self.list(view, self.earlier.oldest()).await;
 
-        let obs = &self.view.obs;
-        let Some(log) = &keeper.log else { return };
-        for range in series_ranges(obs).filter(|range| keeper.earlier.is_good(range, obs, log)) {
-            self.standings.set(range.range_id, Standing::Equal);
+        let Some(log) = &self.log else { return };
+        for range in series_ranges(&view.obs).filter(|range| self.earlier.is_good(range, &view.obs, log)) {
+            standings.set(range.range_id, Standing::Equal);
         }
     }
 
     /// Gives `skip` as their standing to the ranges that have changed since the last pass began, except for those
-    /// that differ. The view must have been renewed.
-    pub(super) async fn void_changed_ranges(&mut self, skip: Skip) {
-        let Some(keeper) = &mut self.keeper else { return };
-        let pass_began = keeper.listed.as_ref().map(EqualRanges::listed_at);
-        let Some(before) = keeper.list(&self.view, pass_began).await else { return };
+    /// that differ. The `view` must have been renewed.
+    pub(super) async fn void_changed_ranges(
+        &mut self,
+        view: &View<'_>,
+        standings: &mut Standings,
+        skip: Skip,
+    ) {
+        let pass_began = self.listed.as_ref().map(EqualRanges::listed_at);
+        let Some(before) = self.list(view, pass_began).await else { return };
 
-        for range in series_ranges(&self.view.obs) {
-            let changed_at = keeper.log.as_ref().and_then(|log| log.changed.get(&range.range_id));
+        for range in series_ranges(&view.obs) {
+            let changed_at = self.log.as_ref().and_then(|log| log.changed.get(&range.range_id));
             let has_changed =
                 before.differs_from(range) || changed_at.is_some_and(|at| *at >= before.listed_at());
-            let differs = matches!(self.standings.get(range.range_id), Some(Standing::Differs(_)));
-            if has_changed && !differs && self.view.choose_nodes(range).is_ok() {
-                self.standings.insert(range.range_id, Standing::Skipped(skip));
+            let differs = matches!(standings.get(range.range_id), Some(Standing::Differs(_)));
+            if has_changed && !differs && view.choose_nodes(range).is_ok() {
+                standings.insert(range.range_id, Standing::Skipped(skip));
             }
         }
     }
 
     /// Waits until no second copy can empty a replica that the pass is about to count. A sample does not wait,
     /// and does not keep the counts of such replicas.
-    pub(super) async fn outwait_second_copies(&mut self) {
-        let Some(keeper) = &mut self.keeper else { return };
-        let in_flight = copies_in_flight(&self.view.obs);
+    pub(super) async fn outwait_second_copies(&mut self, view: &mut View<'_>, standings: &mut Standings) {
+        let ahead = self.find_unsettled(&view.obs, standings);
+        if self.unsettled.is_empty() || !view.effort.is_proof() {
+            return;
+        }
 
+        let expires = later(view.now(), SECOND_COPY_EXPIRES);
+        while view.now() < expires && !view.is_halted() && !ahead.is_disjoint(&copies_in_flight(&view.obs)) {
+            view.sleep(PAUSE).await;
+            view.renew(&mut view.limit(None)).await;
+        }
+        view.sleep(SECOND_COPY_BEGINS).await;
+
+        standings.keep_ranges_of(&view.obs);
+        self.unsettled.clear();
+    }
+
+    /// Notes the ranges whose second copy can still come. Returns the copies for which those may be waiting.
+    fn find_unsettled(&mut self, obs: &Observation, standings: &Standings) -> BTreeSet<(RangeId, StoreId)> {
+        let in_flight = copies_in_flight(obs);
         let mut ahead = BTreeSet::new();
-        keeper.unsettled.clear();
-        for range in series_ranges(&self.view.obs).filter(|range| !self.standings.is_equal(range.range_id)) {
-            let Some(age) = keeper.age_of_change(range.range_id).filter(|age| *age < SECOND_COPY_EXPIRES)
+        self.unsettled.clear();
+
+        for range in series_ranges(obs).filter(|range| !standings.is_equal(range.range_id)) {
+            let Some(age) = self.age_of_change(range.range_id).filter(|age| *age < SECOND_COPY_EXPIRES)
             else {
                 continue;
             };
             let to_its_stores =
                 Vec::from_iter(in_flight.iter().filter(|(_, to)| range.replicas.contains(to)));
             if age < SECOND_COPY_BEGINS || !to_its_stores.is_empty() {
-                keeper.unsettled.insert(range.range_id);
+                self.unsettled.insert(range.range_id);
                 ahead.extend(to_its_stores);
             }
         }
-        if keeper.unsettled.is_empty() || !self.view.effort.is_proof() {
-            return;
-        }
-
-        keeper.unsettled.clear();
-        let expires = later(self.view.now(), SECOND_COPY_EXPIRES);
-        while self.view.now() < expires
-            && !self.view.is_halted()
-            && !ahead.is_disjoint(&copies_in_flight(&self.view.obs))
-        {
-            self.view.sleep(PAUSE).await;
-            self.observe_again(&mut self.view.limit(None)).await;
-        }
-        self.view.sleep(SECOND_COPY_BEGINS).await;
+        ahead
     }
 }
 

@@ -118,20 +118,23 @@ impl<'a> Compare<'a> {
         self,
         mut view: View<'_>,
         listing_took: SignedDuration,
-        keeper: Option<Keeper>,
+        mut keeper: Option<Keeper>,
     ) -> Comparison {
-        let standings = Standings::new(&view.obs, self.tables, self.doubted);
+        let mut standings = Standings::new(&view.obs, self.tables, self.doubted);
         if !standings.is_empty() {
             view.measure_round_trip(&view.limit(self.effort.time_to_count())).await;
         }
 
-        let is_of_operation = keeper.is_some();
-        let mut counter = Counter::new(view, standings, keeper);
-        counter.reuse_good_counts().await;
+        if let Some(keeper) = &mut keeper {
+            keeper.reuse_good_counts(&view, &mut standings).await;
+            (self.on_progress)(standings.len() - standings.count_uncounted(), standings.len());
+        }
         if let Some(earlier) = self.earlier {
-            counter.standings.keep_differences_of(earlier, &counter.view.obs, counter.view.now());
+            standings.keep_differences_of(earlier, &view.obs, view.now());
         }
 
+        let is_of_operation = keeper.is_some();
+        let mut counter = Counter::new(view, standings, keeper);
         let has_work = counter.standings.count_uncounted() > 0 || counter.standings.rounds_left() > 0;
         if has_work && self.effort == Effort::Midway && !do_all_answer(self.ports, &counter.view.obs).await {
             return Comparison::not_begun("a member does not answer", None);
@@ -139,7 +142,6 @@ impl<'a> Compare<'a> {
 
         let began = counter.view.now();
         let control = self.control.shared();
-        counter.outwait_second_copies().await;
         Pass::new(&mut counter).count_first_time(listing_took, self.on_progress).await;
         settle_suspicions(&mut counter, control.clone(), self.on_progress).await;
 

@@ -39,6 +39,8 @@ impl<'c, 'a> Pass<'c, 'a> {
         listing_took: SignedDuration,
         on_progress: OnProgress<'_>,
     ) {
+        self.outwait_second_copies().await;
+
         // One doubted range is enough to refuse the change again, and it may take longer than a whole sample.
         if self.counter.standings.has_doubted() {
             let first = Vec::from_iter(self.uncounted_ranges().into_iter().take(1));
@@ -80,8 +82,8 @@ impl<'c, 'a> Pass<'c, 'a> {
 
         self.counter.standings.forget_failures();
         self.counter.standings.add_new_ranges(&self.counter.view.obs, tables);
-        self.counter.void_changed_ranges(Skip::NoTime).await;
-        self.counter.outwait_second_copies().await;
+        self.void_changed_ranges(Skip::NoTime).await;
+        self.outwait_second_copies().await;
 
         let ranges = self.uncounted_ranges();
         self.count_each(&ranges, on_progress).await;
@@ -91,7 +93,19 @@ impl<'c, 'a> Pass<'c, 'a> {
     /// Names the ranges that have changed since the last pass began.
     pub(super) async fn find_changed(mut self) {
         if self.list_again().await {
-            self.counter.void_changed_ranges(Skip::Changed).await;
+            self.void_changed_ranges(Skip::Changed).await;
+        }
+    }
+
+    async fn void_changed_ranges(&mut self, skip: Skip) {
+        if let Counter { keeper: Some(keeper), view, standings, .. } = self.counter {
+            keeper.void_changed_ranges(view, standings, skip).await;
+        }
+    }
+
+    async fn outwait_second_copies(&mut self) {
+        if let Counter { keeper: Some(keeper), view, standings, .. } = self.counter {
+            keeper.outwait_second_copies(view, standings).await;
         }
     }
 

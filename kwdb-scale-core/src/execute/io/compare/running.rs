@@ -48,7 +48,7 @@ impl RunningComparison {
             let control = async { ports.control.clone() }.boxed();
             let on_progress = &mut |counted: usize, of| {
                 let mut tally = shared_tally.lock().unwrap_or_else(PoisonError::into_inner);
-                *tally = Tally { counted, of, reused: tally.reused.or(counted.checked_sub(1)) };
+                *tally = Tally { counted, of, reused: tally.reused.or(Some(counted)) };
             };
             let earlier = earlier.as_deref();
             Compare { ports: &ports, control, effort, earlier, doubted: &[], tables: None, on_progress }
