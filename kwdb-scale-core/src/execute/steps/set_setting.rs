@@ -1,9 +1,10 @@
 //! Changes a cluster setting.
 
-use super::vocabulary::setting::current_value;
+use super::vocabulary::setting::{current_value, unless_done};
 use super::vocabulary::verdict::{self, Ctx, Verdict};
 use super::vocabulary::view::gateway_views;
 use crate::journal::{Act, ActResult, Record, StopReason};
+use crate::plan::Step;
 use crate::policy::{RATE_SETTINGS, is_default};
 use crate::version::Version;
 use crate::warning::{Warning, WarningKind};
@@ -38,6 +39,22 @@ pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict 
         ctx.records.push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
     }
     verdict
+}
+
+/// Sets the rates again that earlier steps have set, and that later ones restore.
+pub(super) fn set_planned_rates(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let plan = ctx.plan();
+    let (done, ahead) = plan.steps.split_at_checked(ctx.state.ledger.cursor)?;
+    for step in done {
+        if let Step::SetSetting { name, value } = step
+            && RATE_SETTINGS.contains(&name.as_str())
+            && ahead.contains(&Step::RestoreSetting { name: name.clone() })
+            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
+        {
+            return Some(verdict);
+        }
+    }
+    None
 }
 
 /// Warns if a snapshot rate had its default when the plan was made, and has another value (`found`) now. That

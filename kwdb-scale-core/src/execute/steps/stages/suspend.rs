@@ -15,7 +15,7 @@ use crate::execute::event::{Checks, Look};
 use crate::execute::state::work::Work;
 use crate::execute::state::{Occasion, Stage, State};
 use crate::execute::steps::restore_setting::ensure_restored;
-use crate::execute::steps::set_setting::ensure_set;
+use crate::execute::steps::set_setting::{ensure_set, set_planned_rates};
 use crate::execute::steps::vocabulary::setting::{current_value, queries, unless_done};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::execute::steps::vocabulary::view::{
@@ -209,22 +209,6 @@ pub(in crate::execute) fn decide_continuation(
         }
     }
     Verdict::Done("the pause has ended, and balancing is as before".to_owned())
-}
-
-/// Sets the rates again that earlier steps have set, and that later ones restore.
-pub(super) fn set_planned_rates(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let plan = ctx.plan();
-    let (done, ahead) = plan.steps.split_at_checked(ctx.state.ledger.cursor)?;
-    for step in done {
-        if let Step::SetSetting { name, value } = step
-            && RATE_SETTINGS.contains(&name.as_str())
-            && ahead.contains(&Step::RestoreSetting { name: name.clone() })
-            && let Some(verdict) = unless_done(ensure_set(ctx, name, value))
-        {
-            return Some(verdict);
-        }
-    }
-    None
 }
 
 /// Judges the checks before a paused operation copies ranges again. Returns `None` if they pass, a wait while

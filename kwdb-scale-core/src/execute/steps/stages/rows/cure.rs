@@ -6,8 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::prove::wait_until_stalled;
-use super::stops;
+use super::stops::{self, wait_until_stalled};
 use crate::comparison::Comparison;
 use crate::execute::state::work::Proving;
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};

@@ -6,7 +6,8 @@
 
 use jiff::Timestamp;
 
-use super::{cure, repair, stops};
+use super::stops::{self, wait_until_stalled};
+use super::{cure, repair};
 use crate::comparison::{Comparison, Effort};
 use crate::execute::event::{Look, Progress};
 use crate::execute::state::work::Proving;
@@ -279,15 +280,4 @@ fn compare_again(ctx: &mut Ctx<'_>) -> Verdict {
         return Verdict::Again;
     }
     Verdict::Wait("the rows of time-series replicas to be compared".to_owned())
-}
-
-pub(super) fn wait_until_stalled(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
-    let limit = ctx.state.policy().stall_after;
-    if ctx.gate_closed_for() < limit {
-        return Verdict::Wait(waiting_for);
-    }
-    Verdict::Stop(stops::until_healthy(
-        ctx.state,
-        &format!("timed out after {limit:#} while waiting for {waiting_for}"),
-    ))
 }

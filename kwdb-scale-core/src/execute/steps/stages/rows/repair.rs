@@ -7,8 +7,7 @@
 use crate::execute::event::Progress;
 use crate::execute::state::State;
 use crate::execute::steps::restore_setting::ensure_restored;
-use crate::execute::steps::set_setting::ensure_set;
-use crate::execute::steps::stages::suspend::set_planned_rates;
+use crate::execute::steps::set_setting::{ensure_set, set_planned_rates};
 use crate::execute::steps::vocabulary::names::names;
 use crate::execute::steps::vocabulary::setting::{self, current_value, unless_done};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};

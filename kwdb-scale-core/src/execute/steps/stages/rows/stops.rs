@@ -5,6 +5,7 @@ use crate::comparison::{
     CRASH_CHECK, Comparison, Crash, describe_failures, describe_loss, describe_suspicion,
 };
 use crate::execute::state::State;
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::journal::{StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::Step;
@@ -71,6 +72,17 @@ pub(super) fn until_healthy(state: &State, why: &str) -> Stopped {
     let again = if state.ledger.admitted { "resume" } else { "make a new plan" };
     let advice = format!("once status shows that all members are up, {again}");
     stop(state, StopReason::GateClosed, why, Vec::new(), advice)
+}
+
+pub(super) fn wait_until_stalled(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
+    let limit = ctx.state.policy().stall_after;
+    if ctx.gate_closed_for() < limit {
+        return Verdict::Wait(waiting_for);
+    }
+    Verdict::Stop(until_healthy(
+        ctx.state,
+        &format!("timed out after {limit:#} while waiting for {waiting_for}"),
+    ))
 }
 
 /// Refuses a new operation for a finding of its comparison.
