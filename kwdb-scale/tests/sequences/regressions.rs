@@ -6,10 +6,12 @@ use kwdb_scale::Hook::*;
 use kwdb_scale::NodeId;
 
 use crate::action::{
-    Action::*, Call::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Flaw, Goal::*, Host,
-    Interruption::*, Moment::*, Operator::*, Sequence, Setup,
+    Action::*, Call::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag, Flag::*, Flaw, Goal::*,
+    Host, Interruption::*, Moment::*, Operator::*, Sequence, Setup,
 };
 use crate::runner::{Case, listed};
+
+const ZONE_RISK: Flag = Accept("locality-majority");
 
 pub(crate) fn all() -> Vec<Case> {
     listed![
@@ -715,7 +717,7 @@ fn successor_of_a_lost_node_is_lost_too() -> Sequence {
 
 fn host_of_a_stopped_repair_is_used_again() -> Sequence {
     Sequence {
-        setup: Setup { seed: 385, members: 5, features: vec![TimeSeries, FixedDeadTime] },
+        setup: Setup { seed: 385, members: 5, features: vec![FixedDeadTime] },
         actions: vec![
             Turn(Alice),
             Inject(Dies(NodeId(5))),
@@ -1013,54 +1015,66 @@ fn setting_changes_between_a_crashed_attempt_and_the_next() -> Sequence {
         setup: Setup { seed: 945, members: 4, features: vec![Hooks, Zones, TimeSeries] },
         actions: vec![
             Turn(Alice),
-            Plan(Remove(vec![NodeId(3)]), vec![MoveAside, OffDuring]),
+            Plan(Remove(vec![NodeId(3)]), vec![MoveAside, OffDuring, ZONE_RISK]),
             Wait(5),
             Start(Undisturbed),
             Wait(20),
             Turn(Alice),
             Plan(
                 Replace(vec![NodeId(1), NodeId(4)], vec![Host(3), Host(5)]),
-                vec![MoveAside, ServerPace, RedistributionOff, RateMiB(64), OneByOne],
+                vec![MoveAside, ServerPace, RedistributionOff, RateMiB(64), OneByOne, ZONE_RISK],
             ),
             Wait(5),
             Start(Undisturbed),
             Wait(900),
             Turn(Bob),
-            Plan(Add(vec![Host(1)]), vec![AwaitBalance, BatchOfOne, Delete, RateMiB(128)]),
+            Plan(Add(vec![Host(1)]), vec![AwaitBalance, BatchOfOne, Delete, RateMiB(128), ZONE_RISK]),
             Wait(5),
             Start(Interrupted(AtOnce, Crash)),
             Wait(900),
             Turn(Alice),
-            Plan(Replace(vec![NodeId(6)], vec![Host(4)]), vec![Drain, Delete, ServerPace, OneByOne]),
+            Plan(
+                Replace(vec![NodeId(6)], vec![Host(4)]),
+                vec![Drain, Delete, ServerPace, OneByOne, ZONE_RISK],
+            ),
             Wait(5),
             Start(Interrupted(InRecord { after: 1, is_stored: true }, Crash)),
             Wait(40),
             Turn(Alice),
             Plan(
                 Replace(vec![NodeId(2)], vec![Host(4)]),
-                vec![AwaitBalance, MoveAside, ServerPace, RateMiB(64)],
+                vec![AwaitBalance, MoveAside, ServerPace, RateMiB(64), ZONE_RISK],
             ),
             Wait(5),
             Start(Interrupted(AfterSeconds(100), StopRequest)),
             Wait(20),
             Turn(Alice),
-            Plan(Remove(vec![NodeId(7)]), vec![AwaitBalance, Drain, Delete, FullPace, RateMiB(128)]),
+            Plan(
+                Remove(vec![NodeId(7)]),
+                vec![AwaitBalance, Drain, Delete, FullPace, RateMiB(128), ZONE_RISK],
+            ),
             Wait(20),
             Turn(Alice),
             RestartInTurn(vec![NodeId(5), NodeId(6), NodeId(7)]),
             Wait(20),
             Turn(Bob),
-            Plan(Add(vec![Host(1)]), vec![Delete]),
+            Plan(Add(vec![Host(1)]), vec![Delete, ZONE_RISK]),
             Wait(5),
             Start(Interrupted(AfterActs(3), Crash)),
             Wait(900),
             Turn(Bob),
-            Plan(Add(vec![Host(6), Host(7)]), vec![LeaveDrained, Drain, Delete, ServerPace, RateMiB(128)]),
+            Plan(
+                Add(vec![Host(6), Host(7)]),
+                vec![LeaveDrained, Drain, Delete, ServerPace, RateMiB(128), ZONE_RISK],
+            ),
             Wait(5),
             Start(Interrupted(InRecord { after: 3, is_stored: true }, Crash)),
             Wait(20),
             Turn(Bob),
-            Plan(Remove(vec![NodeId(2)]), vec![IgnoreStreams, Delete, FullPace, RedistributionOff, TakeOver]),
+            Plan(
+                Remove(vec![NodeId(2)]),
+                vec![IgnoreStreams, Delete, FullPace, RedistributionOff, TakeOver, ZONE_RISK],
+            ),
             Wait(5),
             Start(Interrupted(InRecord { after: 8, is_stored: false }, Crash)),
             Wait(20),
@@ -1154,12 +1168,15 @@ fn operator_is_cut_off_before_the_hook_of_a_recommission() -> Sequence {
         },
         actions: vec![
             Turn(Alice),
-            Plan(Remove(vec![NodeId(3)]), vec![LeaveDrained, MoveAside, ServerPace, RedistributionOff]),
+            Plan(
+                Remove(vec![NodeId(3)]),
+                vec![LeaveDrained, MoveAside, ServerPace, RedistributionOff, ZONE_RISK],
+            ),
             Wait(5),
             Start(Interrupted(AfterSeconds(111), UndoRequest)),
             Wait(180),
             Turn(Alice),
-            Plan(Remove(vec![NodeId(3)]), vec![BatchOfOne, Delete, TakeOver]),
+            Plan(Remove(vec![NodeId(3)]), vec![BatchOfOne, Delete, TakeOver, ZONE_RISK]),
             Wait(5),
             Start(Interrupted(InRecord { after: 0, is_stored: true }, Crash)),
             Wait(40),

@@ -120,7 +120,9 @@ impl Platform for Client {
             .spares(names(&state.spares))
             .maintenance(names(state.maintenance.as_slice()))
             .released(&state.released);
-        Ok(desired.options(|change| change.await_balance(false).pace(self.site.pace)))
+        // The lists and the spares pay no heed to zones.
+        Ok(desired
+            .options(|change| change.await_balance(false).pace(self.site.pace).accept("locality-majority")))
     }
 
     fn report(&self, report: &Report) {

@@ -140,7 +140,8 @@ impl Platform for Site {
             .spares(names(&state.spares))
             .maintenance(names(state.maintenance.as_slice()))
             .released(&state.released);
-        Ok(desired.options(|change| change.await_balance(false)))
+        // The lists and the spares pay no heed to zones.
+        Ok(desired.options(|change| change.await_balance(false).accept("locality-majority")))
     }
 
     fn report(&self, report: &Report) {
