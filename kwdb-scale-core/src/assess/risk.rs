@@ -11,7 +11,7 @@ use super::checks::risks;
 pub struct Risk {
     /// The name by which it is accepted, which is that of a check.
     pub name: &'static str,
-    /// What can happen, as a clause.
+    /// A clause that describes the harm.
     pub harm: &'static str,
     /// The checks whose refusals become warnings.
     pub lowers: &'static [&'static str],

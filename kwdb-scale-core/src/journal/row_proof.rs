@@ -1,4 +1,4 @@
-//! What a journal says about the proof of the rows, and about the balancing that waits for it.
+//! Reads from a journal whether the rows are proven, and whether balancing waits for that.
 //!
 //! Balancing can copy a short time-series replica, and then drop a complete one. So a repair, and an operation that
 //! has found a short replica, *hold* it: no undo and no end switches it on, and the next operation inherits it.
@@ -26,7 +26,10 @@ impl Ledger {
     /// Returns the first value of time-series balancing, if the operation keeps that off until the rows are proven.
     /// This outlasts its end.
     pub fn held_balancing(&self) -> Option<SavedSetting> {
-        self.restorable().remove(TS_REBALANCE).filter(|_| self.is_balancing_held)
+        if !self.is_balancing_held {
+            return None;
+        }
+        self.restorable().remove(TS_REBALANCE)
     }
 
     /// Returns `true` for a repair that has given up the proof of its rows, because a replica is short or a count

@@ -38,7 +38,11 @@ impl Cluster {
 
     /// Lets the leader of a range stay for a moment, after the lease has left `old_holder`.
     pub(super) fn delay_leader(&mut self, range_index: usize, old_holder: Option<StoreId>) {
-        let Some(old_holder) = old_holder.filter(|_| self.config.short_copy_chance > 0.0) else { return };
+        let Some(old_holder) = old_holder else { return };
+        if self.config.short_copy_chance <= 0.0 {
+            return;
+        }
+
         let now = self.now;
         let until = now + self.rng.between(LEADER_DELAY);
 
@@ -51,7 +55,11 @@ impl Cluster {
     /// Decides whether the leader of a range duplicates the copy that begins now.
     pub(super) fn draw_second_copy(&mut self, range_index: usize) -> Option<Shortfall> {
         let chance = self.config.short_copy_chance;
-        let range = self.series_range(range_index).filter(|_| chance > 0.0)?;
+        if chance <= 0.0 {
+            return None;
+        }
+
+        let range = self.series_range(range_index)?;
         let leader = self.leader(range).filter(|leader| range.leaseholder != Some(*leader))?;
         let shortfall =
             if range.lacking_rows.contains(&leader) { Shortfall::ForGood } else { Shortfall::RowsWait };

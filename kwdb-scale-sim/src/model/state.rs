@@ -347,7 +347,7 @@ pub(crate) struct Table {
     pub(crate) copy_time: Nanos,
 }
 
-/// What becomes of the rows of a second copy.
+/// The fate of the rows of a second copy.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Shortfall {
     RowsWait,

@@ -1,4 +1,4 @@
-//! A member that is told to stop during a count has not crashed, even if it does not drain.
+//! A member that is told to stop during a count has not crashed, although it may exit without a drain.
 
 use std::time::Duration;
 

@@ -10,8 +10,8 @@ impl History {
     /// Returns the operation that [holds](kwdb_scale_core::execute::Ledger::held_balancing) balancing, running or
     /// not. A rewrite and a person restore the setting without a record, so the cluster has the last word.
     pub(crate) fn balancing_holder(&self, observation: &Observation) -> Option<&Past> {
-        self.last_balancing_holder()
-            .filter(|_| observation.setting(TS_REBALANCE) == Fact::Known(Some("false")))
+        let is_off = observation.setting(TS_REBALANCE) == Fact::Known(Some("false"));
+        if is_off { self.last_balancing_holder() } else { None }
     }
 
     /// Like [`balancing_holder`](Self::balancing_holder), by the journals alone.

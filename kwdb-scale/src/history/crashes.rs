@@ -13,7 +13,7 @@ pub(crate) struct KnownCrash {
     pub(crate) seen_at: Timestamp,
 }
 
-/// What one journal says about crashes.
+/// The crashes in one journal.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CrashRecords {
     /// The crashes that no resume of the same operation has accepted.

@@ -8,7 +8,7 @@ use kwdb_scale::{End, NodeId};
 use crate::outcomes::Outcome;
 use crate::probe::Probe;
 
-/// What the model showed during the current run. A power cut makes the run forget it.
+/// The short replicas that the model has shown during the current run. A power cut clears them.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     /// The ranges without a complete replica, if no other replica was short when the run began.

@@ -141,7 +141,9 @@ fn print(ui: &Ui, seen: &RowStatus, rewritten: &Rewritten) -> Result<(), Failure
             "unrestored": unrestored,
             "has_restored_balancing": has_restored_balancing,
         }))?;
-    } else if let Some(finding) = stopped_by.as_ref().filter(|_| tables.is_empty()) {
+    } else if let Some(finding) = stopped_by
+        && tables.is_empty()
+    {
         ui.print(finding);
     } else if tables.is_empty() && !seen.are_other_tables_equal() {
         ui.print("nothing was written, but a replica may be short; see that status shows all members up, and try again");

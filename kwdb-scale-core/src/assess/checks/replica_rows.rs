@@ -81,7 +81,7 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
         .evidence(doubts(rows));
 
     let short_nodes = rows.short_nodes();
-    let only_short_node = short_nodes.first().copied().filter(|_| short_nodes.len() == 1);
+    let only_short_node = if short_nodes.len() == 1 { short_nodes.first().copied() } else { None };
     let is_cure = only_short_node.is_some_and(|node| is_cure(cx, &rows.short, node));
 
     // Removing the only short node copies the larger replicas, which can spread doubled rows but loses none.
@@ -92,7 +92,10 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
             "{DEDUP_RULE} is {rule}, so the larger replica may have doubled rows instead; if a node has lost power, \
              copy the stores before any change"
         );
-        if let Some(node) = only_short_node.filter(|_| !is_cure && cx.obs.members().len() > MIN_MEMBERS) {
+        if let Some(node) = only_short_node
+            && !is_cure
+            && cx.obs.members().len() > MIN_MEMBERS
+        {
             cure.push_str(&format!("; `scale-in {}` keeps the larger replicas", node.0));
         }
         return vec![problem.cure(cure).warn_if(is_cure || cx.takes_over())];

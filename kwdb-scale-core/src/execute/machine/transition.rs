@@ -651,9 +651,11 @@ impl Transition<'_> {
         warnings.extend(ledger.unproven_rows_warning());
         warnings.extend(ledger.held_balancing_warning());
 
+        let mut lines = Vec::new();
         let is_past_last_step = self.state.current_step().is_none();
-        let last = self.state.comparisons.latest().filter(|_| is_past_last_step);
-        let mut lines = Vec::from_iter(last.map(|comparison| comparison.to_string()));
+        if is_past_last_step && let Some(comparison) = self.state.comparisons.latest() {
+            lines.push(comparison.to_string());
+        }
         lines.extend(warnings.iter().map(ToString::to_string));
 
         self.warn_without_note(warnings);

@@ -1,4 +1,4 @@
-//! What a run knows of its comparisons of time-series rows. The counts themselves are in the ledger.
+//! Tracks the comparisons of time-series rows during one run. The counts themselves are in the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::util::time::later;
 const SHORTEST_HOLD: SignedDuration = SignedDuration::from_mins(5);
 const MIDWAY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
-/// What waits for the rows to be compared.
+/// The point of an operation at which the rows are compared.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::execute) enum Occasion {
     /// Data is about to move.

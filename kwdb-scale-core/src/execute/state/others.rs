@@ -48,10 +48,14 @@ impl OtherOperations {
             self.inheritance.extend(records.into_iter().flatten());
         }
 
+        let mut older = Vec::from_iter(holder);
+        if will_hold {
+            older.extend(&self.displaced);
+        }
+
         // A request to switch balancing off for good ends the hold.
-        let mut older = holder.into_iter().chain(self.displaced.iter().filter(|_| will_hold));
         if heir.plan.request.options.redistribution != Redistribution::Off
-            && let Some(records) = older.find_map(|older| inherit(TS_REBALANCE, older))
+            && let Some(records) = older.into_iter().find_map(|older| inherit(TS_REBALANCE, older))
         {
             self.inheritance.push(Record::BalancingHeld);
             self.inheritance.extend(records);

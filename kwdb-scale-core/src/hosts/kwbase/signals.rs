@@ -1,7 +1,7 @@
 //! Finds in a node's logs whether a process of it was asked to shut down.
 //!
-//! KWDB logs such a signal, and syncs its log, before it begins to drain (`cli/start.go`). So the line is there
-//! whoever has sent the signal, even if a second one or SIGKILL has followed.
+//! KWDB logs such a signal, and syncs its log, before it begins to drain (`cli/start.go`). So the line does not depend
+//! on the sender, and it outlasts a second signal or SIGKILL.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;

@@ -1,4 +1,4 @@
-//! How long a count stays good, and what an operation counts again.
+//! An operation counts a range again only once its count is no longer good.
 
 use kwdb_scale::core::journal::Record;
 

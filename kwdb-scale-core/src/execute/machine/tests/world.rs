@@ -60,7 +60,7 @@ pub(crate) struct World {
     pub(crate) ranges: Vec<Vec<u32>>,
     pub(crate) does_allocator_run: bool,
     pub(crate) details: Vec<String>,
-    /// What the run has first waited for after its last action.
+    /// The reason for the first wait after the last action.
     pub(crate) first_wait: Option<String>,
     /// Every range is being copied to this node until this time.
     pub(crate) copying: Option<(u32, Timestamp)>,

@@ -52,7 +52,8 @@ pub(in crate::execute) fn checks(state: &State) -> Checks {
         Step::ClearData { nodes, .. } => nodes.as_slice(),
         _ => &[],
     });
-    let rows = state.comparisons.latest().filter(|_| state.comparisons.has_proof()).as_deref().cloned();
+    let comparisons = &state.comparisons;
+    let rows = if comparisons.has_proof() { comparisons.latest().as_deref().cloned() } else { None };
     Checks { when: When::Start, request, stopped: cleared.copied().collect(), rows }
 }
 

@@ -72,12 +72,13 @@ pub(super) fn recopy_short_replicas(
         return Some(wait_until_stalled(ctx, format!("a copy of {id} to end")));
     }
 
+    if ctx.state.comparisons.recopies_of(id) >= MOST_TRIES || is_unsupported(ctx) {
+        return Some(give_up(ctx, result));
+    }
+
     // A move that has failed, such as for lack of time, would fail again.
     let may_move = work.tried != Some(id);
-    let act = choose_recopy(ctx.obs, &row.range, lease, &short, may_move);
-    let Some(act) =
-        act.filter(|_| ctx.state.comparisons.recopies_of(id) < MOST_TRIES && !is_unsupported(ctx))
-    else {
+    let Some(act) = choose_recopy(ctx.obs, &row.range, lease, &short, may_move) else {
         return Some(give_up(ctx, result));
     };
     work.tried = Some(id);
