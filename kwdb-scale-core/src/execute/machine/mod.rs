@@ -4,6 +4,7 @@
 //! [`Machine::handle`]. Inside, a [`Transition`] changes the state and queues effects, and the machine
 //! releases them one by one, as far as the [`Permit`] allows.
 
+mod actions;
 mod exit;
 mod freshness;
 mod inputs;
