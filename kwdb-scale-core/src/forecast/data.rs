@@ -171,7 +171,8 @@ fn is_in_user_database(range: &RangeRow) -> bool {
 }
 
 impl Moves {
-    /// Returns the fraction of the time-series ranges that get a new replica, summed over the rounds.
+    /// Returns the fraction of the time-series ranges that get a new replica after their first count, summed over
+    /// the rounds.
     pub(super) fn share_to_recount(&self, observation: &Observation, plan: &Plan) -> f64 {
         let ranges = Vec::from_iter(series_ranges(observation));
         let leaving = plan.change.remove.iter().filter_map(|id| observation.nodes.get(id));
@@ -179,7 +180,12 @@ impl Moves {
             leaving.map(|node| ranges.iter().filter(|range| node.holds(range)).count()).sum();
         let all: usize = ranges.iter().map(|range| range.replicas.len()).sum();
 
-        let copies = on_leaving as f64 * self.kept * self.times + all as f64 * (self.evened + self.added);
+        // A repair counts only after it has restored its replicas.
+        let mut copies = all as f64 * self.evened;
+        if !plan.request.operation.is_repair() {
+            copies += on_leaving as f64 * self.kept * self.times + all as f64 * self.added;
+        }
+
         let rounds =
             plan.steps.iter().filter(|step| matches!(step, Step::AwaitEmpty { .. } | Step::AwaitBalance));
         ratio(copies, ranges.len() as f64).min(rounds.count().max(1) as f64)

@@ -58,8 +58,8 @@ pub struct Forecast {
     /// The duration at four times the rate, if the steps take over ten minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub faster: Option<Faster>,
-    /// The time for which the operation compares the rows of time-series replicas: all before its first step, and
-    /// those of each range again that gets a new replica. `None` if that takes at most seconds.
+    /// The time for which the operation compares the rows of time-series replicas: all of them once, and
+    /// those of each range again that gets a new replica afterwards. `None` if that takes at most seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<SignedDuration>,
 }

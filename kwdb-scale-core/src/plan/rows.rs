@@ -14,8 +14,9 @@ impl Plan {
         has_note(EXTENT_CHECK) && !has_note(ALL_COMPARED_CHECK)
     }
 
-    /// Returns about how long the operation compares the rows of time-series replicas before its first step.
-    /// Returns `None` if that takes at most seconds, or if the plan has counted no rows.
+    /// Returns about how long the operation takes to compare the rows of all time-series replicas. A repair does
+    /// that once its data is safe, and any other change before its first step. Returns `None` if that takes at most
+    /// seconds, or if the plan has counted no rows.
     pub fn time_to_compare_rows(&self) -> Option<SignedDuration> {
         match self.findings.iter().find(|finding| finding.check == EXTENT_CHECK)?.retry {
             Some(Retry::After(time)) => Some(time),

@@ -48,16 +48,15 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
         );
     }
 
-    if !Effort::for_plan(&cx.request.operation).precedes_proof() {
-        return vec![Problem::new(text)];
-    }
+    let when = match Effort::for_plan(&cx.request.operation) {
+        Effort::Preview => "before it changes anything",
+        Effort::BeforeRepair => "once the data is safe",
+        _ => return vec![Problem::new(text)],
+    };
     let Some((ranges, time)) = rows.ranges.zip(rows.time_for_all) else {
         return vec![Problem::new(text)];
     };
-    text.push_str(&format!(
-        "; apply compares all {ranges} before it changes anything, which takes {}",
-        about(time)
-    ));
+    text.push_str(&format!("; apply compares all {ranges} {when}, which takes {}", about(time)));
     vec![Problem::new(text).lasting(time)]
 }
 

@@ -107,6 +107,29 @@ async fn forecast_includes_the_comparison_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn forecast_of_a_repair_includes_its_last_comparison() {
+    let plant = Plant::with_members(4).await;
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "pumps", 60) };
+    plant.world.cluster().create_table(table).unwrap();
+    plant.world.advance(15 * MINUTE);
+    plant.world.cluster().set_series_costs("plant", "pumps", SECOND, Duration::ZERO).unwrap();
+    slow_down_counts(&plant.world, SECOND);
+    plant.world.kill("n4");
+    plant.world.advance(MINUTE);
+
+    let review = plant.cluster.review(Change::remove(["n4"]).gone()).await.unwrap();
+    let forecast = review.forecast.clone().unwrap();
+    let operation = plant.cluster.start(review.into_plan().unwrap()).await.unwrap();
+    until(&operation, |_| operation.ledger().is_data_safe()).await;
+    let began = plant.world.now();
+    operation.wait().await.unwrap();
+
+    let ratio = forecast.comparison.unwrap().as_secs_f64() / plant.seconds_since(began) as f64;
+    assert!((0.6..1.5).contains(&ratio), "{ratio}: {forecast}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn recount_of_short_replicas_reports_its_progress() {
     let plant = plant_with_slow_counts(3).await;
     plant.lose_rows(NodeId(2));
