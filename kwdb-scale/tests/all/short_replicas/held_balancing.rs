@@ -1,6 +1,7 @@
 //! The time-series balancing that a repair keeps off until the rows are proven, and the last part of a repair.
 
 use kwdb_scale::core::policy::{RECOVERY_RATE, TS_REBALANCE};
+use kwdb_scale::sim::MemStore;
 use kwdb_scale::{Start, Why};
 
 use super::*;
@@ -40,10 +41,10 @@ fn watch_balancing(world: &World) -> Arc<Mutex<bool>> {
 }
 
 /// Starts a repair, and returns when it compares the rows, which takes minutes.
-async fn start_last_part(plant: &Plant, change: Change) -> Operation {
-    let plan = plant.cluster.plan(change).await.unwrap();
-    slow_down_counts(&plant.world, Duration::from_secs(5));
-    let operation = plant.cluster.start(plan).await.unwrap();
+async fn start_last_part(world: &World, cluster: &Cluster, change: Change) -> Operation {
+    let plan = cluster.plan(change).await.unwrap();
+    slow_down_counts(world, Duration::from_secs(5));
+    let operation = cluster.start(plan).await.unwrap();
     while !operation.ledger().is_data_safe() {
         assert_eq!(operation.snapshot().end, None);
         tokio::task::yield_now().await;
@@ -150,7 +151,7 @@ async fn last_part_has_restored_the_rate_and_can_be_paused() {
     for awaits_balance in [true, false] {
         let plant = plant_without_n3(3).await;
         let change = repair().await_balance(awaits_balance).rate("64MiB".parse().unwrap());
-        let operation = start_last_part(&plant, change).await;
+        let operation = start_last_part(&plant.world, &plant.cluster, change).await;
         assert_eq!(plant.world.cluster().stored_setting(RECOVERY_RATE), None);
 
         operation.suspend().unwrap();
@@ -189,6 +190,47 @@ async fn another_repair_displaces_the_last_part_and_inherits_the_setting() {
     assert!(!*was_on.lock().unwrap());
 
     second.wait().await.unwrap();
+    assert_eq!(stored_balancing(&plant.world), None);
+    assert!(plant.cluster.unfinished().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn repair_of_another_instance_displaces_the_last_part() {
+    let Plant { world, .. } = plant_without_n3(5).await;
+    let store = MemStore::new(&world);
+    let here = ClusterBuilder::simulated(&world).store(store.connect()).build().await.unwrap();
+    let there = ClusterBuilder::simulated(&world).store(store.connect()).build().await.unwrap();
+    let first = start_last_part(&world, &here, repair()).await;
+    let was_on = watch_balancing(&world);
+    world.kill("n4");
+    world.advance(Duration::from_secs(20));
+
+    let second = start_last_part(&world, &there, Change::remove(["n4"]).gone()).await;
+
+    assert_eq!(first.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    assert!(!*was_on.lock().unwrap());
+    second.wait().await.unwrap();
+    assert_eq!(stored_balancing(&world), None);
+    assert!(there.unfinished().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn rewrite_displaces_the_last_part_and_switches_balancing_on() {
+    let plant = plant_without_n3(4).await;
+    plant.lose_rows(NodeId(2));
+    let operation = plant.start(repair()).await;
+    plant.counter.set(Counting::Hangs);
+    plant.counter.hangs.notified().await;
+    plant.counter.set(Counting::Works);
+
+    let seen = plant.cluster.compare_rows(ignore_progress).await.unwrap();
+    assert_eq!(operation.snapshot().end, None);
+    let rewritten = plant.cluster.rewrite_rows(&seen, drop).await.unwrap();
+
+    assert!(rewritten.is_complete() && rewritten.has_restored_balancing, "{rewritten}");
+    assert_eq!(plant.world.cluster().short_replicas(), []);
     assert_eq!(stored_balancing(&plant.world), None);
     assert!(plant.cluster.unfinished().await.unwrap().is_empty());
 }
