@@ -227,6 +227,8 @@ pub(crate) enum Moment {
     AfterSeconds(u64),
     /// This many seconds after a node has joined. A repair may be waiting for its mark then.
     AfterJoin(u64),
+    /// This many seconds after a repair has reported that the data is safe, and has begun its last part.
+    InLastPart(u64),
     /// After this many acts and hooks of the library, during the next one.
     AfterActs(u32),
     /// After this many steps of the run, before the next one.

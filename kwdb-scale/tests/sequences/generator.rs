@@ -328,6 +328,10 @@ impl Generator {
     }
 
     fn choose_fault_during_comparison(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
+        if !plan.gone().is_empty() {
+            return self.choose_course_of_last_part(scene, plan);
+        }
+
         let seconds = plan.time_to_compare_rows()?.as_secs() as usize;
         let moment = Moment::AfterSeconds(self.comparison.below(seconds.max(1)) as u64);
 
@@ -339,6 +343,25 @@ impl Generator {
             _ => return None,
         };
         Some(Course::Interrupted(moment, Interruption::By(fault)))
+    }
+
+    fn choose_course_of_last_part(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
+        if !scene.setup.has(Feature::TimeSeries) || self.comparison.one_in(2) {
+            return None;
+        }
+
+        let staying = scene.ids(|node| node.is_member() && !plan.change.remove.contains(&node.id));
+        let member = self.comparison.pick(&staying)?;
+        let interruption = self.comparison.one_of([
+            Interruption::Crash,
+            Interruption::Shutdown,
+            Interruption::PauseRequest,
+            Interruption::UndoRequest,
+            Interruption::By(Fault::LosesRows(member)),
+            Interruption::By(Fault::IsShutDown(member)),
+            Interruption::By(Fault::IsLost(member)),
+        ]);
+        Some(Course::Interrupted(Moment::InLastPart(self.comparison.one_of([0, 2, 20])), interruption))
     }
 
     fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {

@@ -7,7 +7,7 @@ use kwdb_scale::{End, Finish};
 
 use crate::action::{Flag, Moment};
 use crate::nodes::Node;
-use crate::outcomes;
+use crate::outcomes::{self, Outcome};
 use crate::probe::{OperationId, Probe, Tracked};
 use crate::promise::Promise;
 
@@ -29,6 +29,8 @@ impl Probe {
         match entry {
             journal::Record::Admitted => self.after_admission(),
             journal::Record::Joined { .. } => self.after_join(),
+            journal::Record::DataSafe => self.after_data_is_safe(),
+            journal::Record::RowsUnproven { .. } => self.record().outcomes.push(Outcome::RepairLeftUnproven),
             journal::Record::StepDone { .. } => self.count_step(),
             journal::Record::Ended { end } => self.after_ending(id, end),
             _ => {}
@@ -56,6 +58,12 @@ impl Probe {
 
     fn after_join(&self) {
         if let Some((Moment::AfterJoin(seconds), due)) = self.record().interruption.clone() {
+            self.world.at(self.world.now() + Duration::from_secs(seconds), move |_| due.notify_one());
+        }
+    }
+
+    fn after_data_is_safe(&self) {
+        if let Some((Moment::InLastPart(seconds), due)) = self.record().interruption.clone() {
             self.world.at(self.world.now() + Duration::from_secs(seconds), move |_| due.notify_one());
         }
     }

@@ -47,6 +47,7 @@ outcomes![
     ShortReplicaReported,
     RowsRewritten,
     ShortCopyCured,
+    RepairLeftUnproven,
 ];
 
 /// Returns how often each outcome was reached, including those that never were.

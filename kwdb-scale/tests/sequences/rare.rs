@@ -3,8 +3,8 @@
 use kwdb_scale::NodeId;
 
 use crate::action::{
-    Action::*, Call::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Flaw, Goal::*, Host,
-    Interruption::*, Moment::*, Operator::*, Sequence, Setup,
+    Action, Action::*, Call::*, Command::*, Course, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Flaw,
+    Goal::*, Host, Interruption::*, Moment::*, Operator::*, Sequence, Setup,
 };
 use crate::runner::{Case, listed};
 
@@ -27,6 +27,8 @@ pub(crate) fn all() -> Vec<Case> {
         rows_are_lost_between_two_joins,
         job_and_reboot_fall_into_comparisons,
         copies_arrive_short_in_every_round,
+        repairs_displace_the_last_parts_of_others,
+        repairs_end_beside_a_short_replica,
         recommission_fails_during_a_shutdown,
         member_returns_after_a_failed_recommission,
     ]
@@ -249,6 +251,29 @@ fn copies_arrive_short_in_every_round() -> Sequence {
         setup: Setup { seed: 0, members: 3, features: vec![TimeSeries, ShortCopies, UsualStoreIds] },
         actions,
     }
+}
+
+fn repairs_displace_the_last_parts_of_others() -> Sequence {
+    let mut actions = Vec::new();
+    for (lost, new, interruption) in [(2, 5, PauseRequest), (3, 6, Crash), (4, 7, UndoRequest)] {
+        actions.extend(repair(NodeId(lost), Host(new), Interrupted(InLastPart(2), interruption)));
+    }
+
+    Sequence { setup: Setup { seed: 0, members: 4, features: vec![TimeSeries, SlowCounts(2)] }, actions }
+}
+
+fn repairs_end_beside_a_short_replica() -> Sequence {
+    let mut actions = vec![Inject(LosesRows(NodeId(1)))];
+    for (lost, new) in [(2, 5), (3, 6), (4, 7)] {
+        actions.extend(repair(NodeId(lost), Host(new), Undisturbed));
+    }
+
+    Sequence { setup: Setup { seed: 0, members: 4, features: vec![TimeSeries] }, actions }
+}
+
+fn repair(lost: NodeId, new: Host, course: Course) -> [Action; 6] {
+    let plan = Plan(Replace(vec![lost], vec![new]), vec![Gone]);
+    [Inject(IsLost(lost)), Wait(60), Turn(Alice), plan, Start(course), Wait(60)]
 }
 
 fn recommission_fails_during_a_shutdown() -> Sequence {
