@@ -91,7 +91,7 @@ impl Probe {
         }
 
         if matches!(end, End::Done(_))
-            && let Err(broken) = operation.promise.check(&self.nodes())
+            && let Err(broken) = operation.promise.check(&operation.ledger, &self.nodes())
         {
             self.fail(broken);
         }

@@ -1,6 +1,7 @@
 //! Invariant 7: what must be true when an operation is done. It follows from the request, not from the plan.
 
 use kwdb_scale::NodeId;
+use kwdb_scale::core::journal::Ledger;
 use kwdb_scale::core::plan::Plan;
 
 use crate::Checked;
@@ -58,7 +59,7 @@ impl Promise {
         self.flags.contains(&flag)
     }
 
-    pub(crate) fn check(&self, nodes: &[Node]) -> Checked {
+    pub(crate) fn check(&self, ledger: &Ledger, nodes: &[Node]) -> Checked {
         for node in nodes.iter().filter(|node| self.leaving.contains(&node.id)) {
             if let Some(flaw) = self.why_not_left(node) {
                 return Err(format!("7: {:?} is done, but {} {flaw}", self.goal, node.id));
@@ -66,7 +67,7 @@ impl Promise {
         }
 
         for host in &self.joining {
-            if !nodes.iter().any(|node| node.machine() == *host && self.has_joined(node)) {
+            if !nodes.iter().any(|node| node.machine() == *host && self.has_joined(ledger, node)) {
                 return Err(format!("7: {:?} is done, but {host:?} has no new member", self.goal));
             }
         }
@@ -89,8 +90,10 @@ impl Promise {
         }
     }
 
-    fn has_joined(&self, node: &Node) -> bool {
+    fn has_joined(&self, ledger: &Ledger, node: &Node) -> bool {
+        // A repair that loses its new node in its last part ends and says so, because it must not block the next.
+        let may_be_lost = ledger.are_rows_unproven();
         // Someone else may have removed the new node while the operation was unfinished.
-        node.id > self.newest && (node.may_seem_member() || node.is_marked)
+        node.id > self.newest && (node.may_seem_member() || node.is_marked || may_be_lost)
     }
 }
