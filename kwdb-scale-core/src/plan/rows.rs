@@ -10,8 +10,11 @@ impl Plan {
     /// Returns `true` for a repair whose plan has counted rows, but is not known to have reached every range.
     #[doc(hidden)]
     pub fn has_only_sampled_rows(&self) -> bool {
-        let has_note = |check| self.findings.iter().any(|finding| finding.check == check);
-        has_note(EXTENT_CHECK) && !has_note(ALL_COMPARED_CHECK)
+        self.has_counted_rows() && !self.findings.iter().any(|finding| finding.check == ALL_COMPARED_CHECK)
+    }
+
+    pub(crate) fn has_counted_rows(&self) -> bool {
+        self.findings.iter().any(|finding| finding.check == EXTENT_CHECK)
     }
 
     /// Returns about how long the operation takes to compare the rows of all time-series replicas. A repair does

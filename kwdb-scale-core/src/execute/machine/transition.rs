@@ -18,7 +18,7 @@ use crate::execute::members::roll_call;
 use crate::execute::report::summary;
 use crate::execute::report::warnings;
 use crate::execute::state::ending::{Course, Halt};
-use crate::execute::state::{Rest, Stage, State};
+use crate::execute::state::{Occasion, Rest, Stage, State};
 use crate::execute::steps;
 use crate::execute::steps::marks::guarding;
 use crate::execute::steps::stages::rows;
@@ -190,6 +190,9 @@ impl Transition<'_> {
         state.schedule.end_rest();
         let is_past_last_step = state.stage == Stage::Step && state.current_step().is_none();
         if is_past_last_step && state.hooks.next_interrupted().is_none() {
+            if rows::is_due_after_last_step(state) {
+                return self.begin(Stage::Rows(Occasion::End));
+            }
             return self.finish_plan();
         }
 

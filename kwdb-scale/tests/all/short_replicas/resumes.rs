@@ -1,7 +1,10 @@
 //! New marks and joins after a resume, a pause or the guard.
 
 use kwdb_scale::Stopped;
-use kwdb_scale::core::plan::Step;
+use kwdb_scale::core::execute::{End, Operation as CoreOperation};
+use kwdb_scale::core::plan::{Plan as CorePlan, Step};
+use kwdb_scale::core::ports::Journal as _;
+use kwdb_scale::sim::MemJournal;
 
 use super::*;
 
@@ -50,6 +53,23 @@ impl Plant {
         self.resume().await.wait().await.unwrap();
         assert_eq!(self.world.cluster().short_replicas(), []);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resume_with_no_step_left_counts_the_replicas_of_a_restarted_member() {
+    let plant = Plant::with_members(3).await;
+    let plan = plant.cluster.plan(Change::add(["n9"]).await_balance(false)).await.unwrap();
+    let journal = MemJournal::default();
+    let ports = Ports { journal: Arc::new(journal.clone()), ..plant.world.ports() };
+    CoreOperation::begin(CorePlan::clone(&plan), ports.clone()).await.unwrap().run().await;
+
+    let without_end = journal.cut(journal.records().await.unwrap().len() - 1);
+    plant.cut_power_of("n2", NodeId(2));
+    plant.world.advance(MINUTE);
+    let ports = Ports { journal: Arc::new(without_end), ..ports };
+    let end = CoreOperation::resume(ports).await.unwrap().run().await;
+
+    assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::ShortReplica), "{end}");
 }
 
 #[tokio::test(start_paused = true)]

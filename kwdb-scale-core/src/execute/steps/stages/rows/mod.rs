@@ -32,6 +32,15 @@ pub(in crate::execute) fn is_due_before_move(state: &State, obs: &Observation) -
     is_due(state, obs) && !repair::is_urgent(state)
 }
 
+/// Returns `true` for a run that was resumed with no step left. Its counts may have become void meanwhile.
+pub(in crate::execute) fn is_due_after_last_step(state: &State) -> bool {
+    let State { comparisons, ledger, .. } = state;
+    ledger.plan.has_counted_rows()
+        && ledger.may_count()
+        && comparisons.are_needed()
+        && !comparisons.has_proof()
+}
+
 /// Compares again at once if a member has gone down or restarted while the checks follow a comparison. They would
 /// refuse the change for that member, and the comparison waits for it.
 pub(super) fn compare_if_member_fell(ctx: &Ctx<'_>) -> Option<Verdict> {
