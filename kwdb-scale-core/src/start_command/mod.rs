@@ -24,7 +24,7 @@ use crate::util::port_error::{PortError, PortErrorKind};
 
 /// Selects the start command of every node, including removed ones. It only reads, and needs the admin role.
 pub const SQL: &str = "SELECT node_id::STRING AS node_id, args::STRING AS args, env::STRING AS env \
-                       FROM kwdb_internal.kv_node_status ORDER BY node_id";
+                       FROM kwdb_internal.kv_node_status ORDER BY node_id LIMIT ALL";
 
 /// The columns of the answer to [`SQL`].
 pub const COLUMNS: [&str; 3] = ["node_id", "args", "env"];

@@ -27,6 +27,10 @@ use crate::topology::{Address, NodeId, RangeId, StoreId};
 use crate::util::port_error::{PortError, PortErrorKind};
 use cell::Table;
 
+/// Ends every query that can have several rows. KWDB cuts the answer to a `SELECT` without a `LIMIT` short if
+/// `sql.auto_limit.quantity` is set, and does not say so (parser/parse.go).
+pub(crate) const NO_LIMIT: &str = "LIMIT ALL";
+
 /// The error for an answer that cannot be parsed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
@@ -258,7 +262,8 @@ pub fn sql(query: &Query) -> String {
     }
     let casts = casts.join(", ");
 
-    format!("SELECT {casts} FROM (SELECT {head}) AS h LEFT JOIN ({rows}) AS r ON true ORDER BY {order}")
+    let from = format!("(SELECT {head}) AS h LEFT JOIN ({rows}) AS r ON true");
+    format!("SELECT {casts} FROM {from} ORDER BY {order} {NO_LIMIT}")
 }
 
 /// Returns `true` if KWDB silently omits rows for a user without the admin role. The statement then also

@@ -3,7 +3,7 @@
 //! Run [`keys_sql`], and then [`lease_holder_sql`] for each key, under a short `statement_timeout`. The
 //! timeout ends the statement, but not the election that it has started (replica_raft.go).
 
-use super::{guess_queries_with_arguments, literal, select_listed_ranges};
+use super::{NO_LIMIT, guess_queries_with_arguments, literal, select_listed_ranges};
 use crate::rows::Query;
 
 /// Returns the statement for the id and the start key of each range that a query touches. Returns `None`
@@ -11,7 +11,7 @@ use crate::rows::Query;
 pub fn keys_sql(query: &Query) -> Option<String> {
     let Query::Touch { stores, ranges, limit } = query else { return None };
     let listed = select_listed_ranges(stores, ranges, *limit);
-    Some(format!("SELECT range_id, encode(start_key, 'hex') AS start_key FROM ({listed})"))
+    Some(format!("SELECT range_id, encode(start_key, 'hex') AS start_key FROM ({listed}) {NO_LIMIT}"))
 }
 
 /// Returns the statement for the store that holds the lease of the range with this key from [`keys_sql`].

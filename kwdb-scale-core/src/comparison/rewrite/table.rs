@@ -11,7 +11,7 @@ use super::Window;
 use crate::fact::Fact;
 use crate::host_facts::text;
 use crate::rows::{ColumnRow, RangeRow, identifier};
-use crate::statement::literal;
+use crate::statement::{NO_LIMIT, literal};
 
 /// The floats that `INSERT … SELECT` turns into 0 (tree/datum.go), as the SQL layer and the time-series engine
 /// each spell them.
@@ -86,7 +86,8 @@ impl Table {
             0 => format!("{}ms", length.as_millis()),
             seconds => format!("{seconds}s"),
         };
-        format!("SELECT time_bucket({time}, '{length}'), count(*) FROM {} GROUP BY 1", self.scan("a", None))
+        let scan = self.scan("a", None);
+        format!("SELECT time_bucket({time}, '{length}'), count(*) FROM {scan} GROUP BY 1 {NO_LIMIT}")
     }
 
     pub fn insert_missing_rows(&self) -> String {
@@ -110,7 +111,7 @@ impl Table {
 
         let is_writable = self.has_no_float_among("('-Inf', '-inf')")?;
         Some(format!(
-            "SELECT {key}, CASE WHEN {is_writable} THEN {} END FROM {source}",
+            "SELECT {key}, CASE WHEN {is_writable} THEN {} END FROM {source} {NO_LIMIT}",
             self.compose_insert()
         ))
     }
