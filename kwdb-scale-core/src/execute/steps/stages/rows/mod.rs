@@ -35,10 +35,9 @@ pub(in crate::execute) fn is_due_before_move(state: &State, obs: &Observation) -
 /// Returns `true` for a run that was resumed with no step left. Its counts may have become void meanwhile.
 pub(in crate::execute) fn is_due_after_last_step(state: &State) -> bool {
     let State { comparisons, ledger, .. } = state;
-    ledger.plan.has_counted_rows()
-        && ledger.may_count()
-        && comparisons.are_needed()
-        && !comparisons.has_proof()
+    // The journal of an earlier release has no counts.
+    let has_series = !ledger.counts.is_empty() || ledger.plan.has_counted_rows();
+    has_series && ledger.may_count() && comparisons.are_needed() && !comparisons.has_proof()
 }
 
 /// Compares again at once if a member has gone down or restarted while the checks follow a comparison. They would
