@@ -197,14 +197,19 @@ async fn another_repair_displaces_the_last_part_and_inherits_the_setting() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn repair_of_another_instance_displaces_the_last_part() {
-    let Plant { world, .. } = plant_without_n3(5).await;
+    let Plant { world, counter, .. } = plant_without_n3(5).await;
     let store = MemStore::new(&world);
-    let here = ClusterBuilder::simulated(&world).store(store.connect()).build().await.unwrap();
+    let facts = counter.clone();
+    let here = ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+    let here = here.store(store.connect()).build().await.unwrap();
     let there = ClusterBuilder::simulated(&world).store(store.connect()).build().await.unwrap();
-    let first = start_last_part(&world, &here, repair()).await;
+
+    let first = here.start(here.plan(repair()).await.unwrap()).await.unwrap();
+    counter.set(Counting::Hangs);
+    counter.hangs.notified().await;
     let was_on = watch_balancing(&world);
     world.kill("n4");
-    world.advance(Duration::from_secs(20));
+    world.advance(Duration::from_secs(15));
 
     let second = start_last_part(&world, &there, Change::remove(["n4"]).gone()).await;
 
