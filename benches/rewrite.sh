@@ -6,7 +6,7 @@
 #
 # Needs psql, and a new lab of three real nodes, whose node n3 it makes lose rows:
 #
-#   gaps      1 % of a million rows, in two places. As many rounds on the whole table are measured too.
+#   gaps      1 % of a million rows, in two places.
 #   emptied   all rows of 200 small tables. `rows.sh` can then use the cured lab.
 set -euo pipefail
 if [ $# != 3 ] || [[ ! $3 =~ ^(gaps|emptied)$ ]]; then
@@ -74,11 +74,14 @@ processor_seconds() {
     awk -v tick="$(getconf CLK_TCK)" '{ sum += $14 + $15 } END { printf "%d", sum / tick }'
 }
 
-# Sets `cost` and `rounds`.
 measure_command() {
-  local before began=$SECONDS result written
+  local before began result cost rounds written trust=()
+  # These losses are not those of a power cut. Earlier releases, which are measured too, trust every node.
+  [[ $("$kwscale" rewrite-rows --help) != *--trust* ]] || trust=(--trust "n1,n2")
+
+  began=$SECONDS
   before=$(processor_seconds)
-  result=$("$kwscale" rewrite-rows --yes --format json)
+  result=$("$kwscale" rewrite-rows --yes --format json "${trust[@]}")
   cost=$(($(processor_seconds) - before))
 
   rounds=$(from_json 'max(table["rounds"] for table in found["tables"])' <<<"$result")
@@ -107,18 +110,10 @@ gaps() {
   await_flush
   while_n3_is_off restore_older_files
 
-  local status statement before whole
-  status=$("$kwscale" status --rows --format json) || [ $? = 5 ]
-  statement=$(from_json '*found["rows"]["rewrite"]["statements"], sep="\n"' <<<"$status" | grep '^INSERT')
   measure_command
 
   sql -c "SET CLUSTER SETTING $follower_reads = 0.000001"
   check_values meters 1000000 5000000000
-
-  before=$(processor_seconds)
-  for _ in $(seq "$rounds"); do sql -c "$statement"; done
-  whole=$(($(processor_seconds) - before))
-  awk "BEGIN { printf \"the whole table: $whole processor seconds, ratio %.2f\n\", $cost / $whole }"
 }
 
 emptied() {

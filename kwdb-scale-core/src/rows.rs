@@ -378,7 +378,7 @@ impl RangeRow {
     }
 
     /// Returns `database.table`, or the start key if the range has no table.
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         match (&self.database, &self.table) {
             (Some(database), Some(table)) if !database.is_empty() && !table.is_empty() => {
                 text(&format!("{database}.{table}"))
@@ -517,6 +517,8 @@ pub struct ColumnRow {
     pub name: String,
     /// Its type, such as `FLOAT8` or `VARCHAR(30)`.
     pub sql_type: String,
+    /// `true` if it is a tag, whose value belongs to the device and not to a row.
+    pub is_tag: bool,
     /// `true` if it is a primary tag.
     pub is_primary_tag: bool,
     /// The number of days in a partition of the table.
@@ -524,12 +526,13 @@ pub struct ColumnRow {
 }
 
 impl ColumnRow {
-    /// Creates the row of a column, or of a tag that is not primary.
+    /// Creates the row of a column that is no tag.
     pub fn new(table_id: u64, name: impl Into<String>, sql_type: impl Into<String>) -> Self {
         Self {
             table_id,
             name: name.into(),
             sql_type: sql_type.into(),
+            is_tag: false,
             is_primary_tag: false,
             partition_days: None,
         }

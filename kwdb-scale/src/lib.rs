@@ -336,7 +336,7 @@ pub use error::{Error, ErrorReason, Refusal};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Risk, Severity, risks};
-pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, Rewrite, ShortReplica};
+pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, ShortReplica};
 pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;
@@ -358,7 +358,7 @@ pub use outage::{Outage, OutageAdvice, OutageHost};
 pub use plan::{Plan, Start};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
-pub use rewrite::{RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
+pub use rewrite::{Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 pub use rows::RowStatus;
 pub use safety::{Answer, SharedMachine, StopRequest, Untested};
 pub use spec::{

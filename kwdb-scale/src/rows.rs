@@ -6,12 +6,15 @@ use std::ops::RangeBounds;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::comparison::rewrite::{Window, setting};
-use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Rewrite, series_ranges};
+use kwdb_scale_core::comparison::rewrite::{
+    Table, Window, can_overwrite_rows, can_read_any_replica, setting,
+};
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, series_ranges};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{ColumnRow, Query, RangeRow, Rows};
 use kwdb_scale_core::topology::{ClusterId, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
@@ -32,9 +35,9 @@ pub struct RowStatus {
     pub comparison: Comparison,
     /// The description of the short replicas, with their cure. `None` if none is short.
     pub finding: Option<Finding>,
-    /// The statements of one round of [`Cluster::rewrite_rows`]. `None` if none is short, or if the
-    /// finding says why they must not run.
-    pub rewrite: Option<Rewrite>,
+    /// For each table with a short replica, a statement that makes KWDB count its rows anew. It overwrites the newest
+    /// rows, so run it only as "False stored counts" in the manual says.
+    pub recounts: Vec<String>,
     /// The other findings of the comparison, such as a suspicion that could not be settled, or a crash.
     pub warnings: Vec<Finding>,
     /// The statement that switches the setting of a rewrite off, if that was on. `warnings` then has a finding too.
@@ -48,13 +51,28 @@ pub struct RowStatus {
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     pub(crate) cluster_id: Option<ClusterId>,
-    /// The names of the tables whose replicas differ, by id.
-    pub(crate) tables: BTreeMap<u64, String>,
+    /// The tables whose replicas can be compared, by id.
+    pub(crate) tables: BTreeMap<u64, SeenTable>,
     pub(crate) window: Window,
+    pub(crate) trusted: Vec<NodeRef>,
+    pub(crate) cut: Option<Timestamp>,
     are_others_equal: bool,
     /// Something was left out that a later comparison could reach.
     pub(crate) has_gap: bool,
     holders: Holders,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SeenTable {
+    pub(crate) name: String,
+    pub(crate) counts: Counts,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Counts {
+    Equal,
+    Unknown,
+    Differ,
 }
 
 /// The facts for as long as which a count stays good.
@@ -77,9 +95,31 @@ impl Holders {
 }
 
 impl RowStatus {
-    /// Returns the tables to which [`Cluster::rewrite_rows`] may write, each as `database.table`.
+    /// Returns the tables with a short replica, each as `database.table`. [`Cluster::rewrite_rows`] also restores the
+    /// lost inserts that it finds in the last minutes of any other table, because a writer can hide those from a count.
     pub fn tables_to_rewrite(&self) -> impl Iterator<Item = &str> {
-        self.seen.tables.values().map(String::as_str)
+        let differing = self.seen.tables.values().filter(|table| table.counts == Counts::Differ);
+        differing.map(|table| table.name.as_str())
+    }
+
+    /// Returns `true` unless [`Cluster::rewrite_rows`] has no replicas to compare, as in a cluster without time series.
+    pub fn has_values_to_compare(&self) -> bool {
+        !self.seen.tables.is_empty()
+    }
+
+    /// Makes [`Cluster::rewrite_rows`] copy the rows and values of these nodes, and of no other. They need not look
+    /// like lost inserts, so **a person must name the nodes,** after reading the [doubts](crate::Doubt) of a refusal.
+    pub fn trust<N: Into<NodeRef>>(mut self, nodes: impl IntoIterator<Item = N>) -> Self {
+        self.seen.trusted = nodes.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// States when the power has failed, at most five minutes too early. Only the rows just before that then count as
+    /// lost inserts. Otherwise [`Cluster::rewrite_rows`] takes the last start of each member, and the moment at which
+    /// time-series balancing was switched off.
+    pub fn cut_at(mut self, time: Timestamp) -> Self {
+        self.seen.cut = Some(time);
+        self
     }
 
     /// Returns `true` if all ranges of the remaining tables were compared, and found equal.
@@ -90,21 +130,16 @@ impl RowStatus {
 
 impl Seen {
     fn new(observation: &Observation, comparison: &Comparison, window: Window) -> Self {
-        let mut tables = BTreeMap::new();
-        // A suspicion alone is no reason to write.
-        if !comparison.short.is_empty() {
-            for replica in comparison.short.iter().chain(&comparison.suspected) {
-                let id = observation.range(replica.range).and_then(|range| range.table_id);
-                tables.extend(id.map(|id| (id, replica.table.clone())));
-            }
-        }
-
-        let is_rewritten = |range: &RangeRow| range.table_id.is_some_and(|id| tables.contains_key(&id));
+        let tables = list_tables(observation, comparison);
+        let differs = |id| tables.get(&id).is_some_and(|table| table.counts == Counts::Differ);
+        let is_rewritten = |range: &RangeRow| range.table_id.is_some_and(differs);
         let are_others_equal = comparison.are_all_equal_except(observation, is_rewritten);
         Self {
             cluster_id: observation.cluster_id.known().cloned(),
             tables,
             window,
+            trusted: Vec::new(),
+            cut: None,
             are_others_equal,
             has_gap: comparison.may_reach_more_later(),
             holders: Holders::of(observation),
@@ -115,6 +150,34 @@ impl Seen {
     pub(crate) fn are_others_still_equal(&self, now: &Observation) -> bool {
         self.are_others_equal && self.holders == Holders::of(now)
     }
+}
+
+fn list_tables(observation: &Observation, comparison: &Comparison) -> BTreeMap<u64, SeenTable> {
+    // A suspicion alone is no reason to search all hours.
+    let suspected = if comparison.short.is_empty() { &[][..] } else { &comparison.suspected };
+    let differing =
+        BTreeSet::from_iter(comparison.short.iter().chain(suspected).map(|replica| replica.range));
+
+    let mut tables = BTreeMap::new();
+    for range in series_ranges(observation).filter(|range| range.replicas.len() > 1) {
+        let Some(id) = range.table_id else { continue };
+        let counts = if differing.contains(&range.range_id) {
+            Counts::Differ
+        } else if comparison.has_found_equal(range.range_id) {
+            Counts::Equal
+        } else {
+            Counts::Unknown
+        };
+
+        let table = tables.entry(id).or_insert(SeenTable { name: range.label(), counts });
+        table.counts = table.counts.max(counts);
+    }
+
+    // The short ones stay, so that a rewrite is refused with its reason.
+    if !can_read_any_replica(observation) {
+        tables.retain(|_, table| table.counts == Counts::Differ);
+    }
+    tables
 }
 
 /// # Comparing time-series rows
@@ -149,7 +212,7 @@ impl Cluster {
     }
 
     /// Like [`compare_rows`](Self::compare_rows), but [`rewrite_rows`](Self::rewrite_rows) and the
-    /// [statements](RowStatus::rewrite) then read only the rows whose timestamps lie in `window`, such as
+    /// [recounts](RowStatus::recounts) then write only the rows whose timestamps lie in `window`, such as
     /// `start..end`. The comparison still counts all rows.
     ///
     /// # Errors
@@ -183,14 +246,32 @@ impl Cluster {
             warnings.retain(|finding| CHECKS.contains(&finding.check.as_str()) || is_of_setting(finding));
             let finding = warnings.extract_if(.., |finding| finding.check == CHECK).next();
 
-            let mut columns = BTreeMap::new();
-            for database in Rewrite::databases(&observation, &comparison) {
-                columns.insert(database, self.read_columns(&observation, database).await);
-            }
-            let rewrite = Rewrite::of(&observation, &comparison, &columns, window);
             let seen = Seen::new(&observation, &comparison, window);
-            Ok(RowStatus { comparison, finding, rewrite, warnings, unrestored, seen })
+            let recounts = self.compose_recounts(&observation, &seen).await;
+            Ok(RowStatus { comparison, finding, recounts, warnings, unrestored, seen })
         })
+    }
+
+    async fn compose_recounts(&self, observation: &Observation, seen: &Seen) -> Vec<String> {
+        if !can_read_any_replica(observation) || !can_overwrite_rows(observation) {
+            return Vec::new();
+        }
+
+        let differs = |id: &u64| seen.tables.get(id).is_some_and(|table| table.counts == Counts::Differ);
+        let by_table =
+            series_ranges(observation).filter_map(|range| Some((range.table_id.filter(differs)?, range)));
+
+        let mut columns = BTreeMap::new();
+        let mut statements = Vec::new();
+        for range in BTreeMap::from_iter(by_table).into_values() {
+            let Some(database) = range.database.as_deref() else { continue };
+            if !columns.contains_key(database) {
+                columns.insert(database, self.read_columns(observation, database).await);
+            }
+            let table = Table::of(range, columns.get(database), seen.window);
+            statements.extend(table.map(|table| table.overwrite_newest_rows()));
+        }
+        statements
     }
 
     pub(crate) async fn read_columns(

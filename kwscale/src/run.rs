@@ -87,8 +87,11 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
             let extras = commands::status::Extras { deploy: *deploy, rows: *rows, window };
             commands::status::status(ui, global, extras, journal.as_deref()).await
         }
-        Command::RewriteRows { yes, from, to } => {
-            commands::rewrite::rewrite_rows(ui, global, commands::rows::window(*from, *to)?, *yes).await
+        Command::RewriteRows { yes, trust, cut, from, to } => {
+            let window = commands::rows::window(*from, *to)?;
+            let request =
+                commands::rewrite::Request { window, trusted: cli::names_in(trust), cut: *cut, yes: *yes };
+            commands::rewrite::rewrite_rows(ui, global, request).await
         }
         Command::Observe { output } => commands::observe::observe(ui, global, output.as_deref()).await,
         Command::Hosts { hosts } => commands::hosts::hosts(ui, global, &cli::names_in(hosts)).await,

@@ -26,7 +26,6 @@ pub use self::counts::EqualRanges;
 pub(crate) use self::counts::GoodCounts;
 pub use self::crash::Crash;
 pub use self::effort::Effort;
-pub use self::rewrite::Rewrite;
 pub(crate) use self::rewrite::{NoRewrite, may_cache_ranges, rule_that_keeps_duplicates};
 use crate::fact::Fact;
 use crate::observation::Observation;

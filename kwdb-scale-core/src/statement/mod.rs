@@ -208,9 +208,16 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             &["server_time", "present", "node_id", "row_count"]
         }
         Query::Retentions => &["server_time", "present", "table_id"],
-        Query::Columns(_) => {
-            &["server_time", "present", "table_id", "name", "sql_type", "is_primary_tag", "partition_days"]
-        }
+        Query::Columns(_) => &[
+            "server_time",
+            "present",
+            "table_id",
+            "name",
+            "sql_type",
+            "is_tag",
+            "is_primary_tag",
+            "partition_days",
+        ],
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::RangeLog { .. } => {
             &["server_time", "present", "oldest", "retention", "range_id", "changed_at"]
@@ -489,10 +496,12 @@ fn select_columns(database: &str) -> String {
     let database = identifier(database);
     format!(
         "SELECT true AS present, t.table_id, c.ordinal_position, c.column_name AS name, \
-         c.kwdb_sql_type AS sql_type, c.column_name = ANY (t.primary_tags) AS is_primary_tag, d.partition_days \
+         c.kwdb_sql_type AS sql_type, c.column_name = ANY (t.all_tags) AS is_tag, \
+         c.column_name = ANY (t.primary_tags) AS is_primary_tag, d.partition_days \
          FROM {database}.information_schema.columns AS c \
-         JOIN (SELECT table_id, table_name, array_agg(tag_name) AS primary_tags \
-         FROM kwdb_internal.kwdb_attributes WHERE db_name = {name} AND is_primary \
+         JOIN (SELECT table_id, table_name, array_agg(tag_name) AS all_tags, \
+         array_agg(tag_name) FILTER (WHERE is_primary) AS primary_tags \
+         FROM kwdb_internal.kwdb_attributes WHERE db_name = {name} \
          GROUP BY table_id, table_name) AS t ON t.table_name = c.table_name AND c.table_schema = 'public' \
          CROSS JOIN (SELECT substring(create_statement, 'partition interval ([0-9]+)d') AS partition_days \
          FROM [SHOW CREATE DATABASE {database}]) AS d"

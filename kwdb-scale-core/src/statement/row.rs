@@ -257,6 +257,7 @@ pub(super) fn parse_column(cells: &Cells<'_>) -> Result<ColumnRow, StatementErro
         table_id: cells.required_number("table_id")?,
         name: cells.required("name")?.to_owned(),
         sql_type: cells.required("sql_type")?.to_owned(),
+        is_tag: cells.bool("is_tag")? == Some(true),
         is_primary_tag: cells.bool("is_primary_tag")? == Some(true),
         partition_days: cells.number("partition_days")?,
     })
@@ -267,6 +268,7 @@ pub(super) fn column_cells(row: &ColumnRow) -> Vec<Option<String>> {
         Some(row.table_id.to_string()),
         Some(row.name.clone()),
         Some(row.sql_type.clone()),
+        Some(row.is_tag.to_string()),
         Some(row.is_primary_tag.to_string()),
         row.partition_days.map(|days| days.to_string()),
     ]

@@ -56,6 +56,7 @@ mod raft;
 mod range_log;
 mod relocation;
 mod replicas;
+mod rewrites;
 mod row_counts;
 mod rows;
 mod scanner;
@@ -82,6 +83,8 @@ pub(crate) use hold::Hold;
 pub use membership::MembershipStatus;
 pub use network::Link;
 pub(crate) use relocation::Relocation;
+#[doc(hidden)]
+pub use rewrites::RewriteStatement;
 pub(crate) use settings::parse_duration;
 pub(crate) use types::MarkChange;
 pub use types::{

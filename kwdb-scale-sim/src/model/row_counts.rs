@@ -6,16 +6,15 @@
 use std::collections::BTreeSet;
 
 use kwdb_scale_core::rows::{ColumnRow, RangeKind, RowCountRow};
-use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
+use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
 use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
-use super::settings::{FOLLOWER_READS, RANGE_CACHE};
 use super::state::Range;
 use super::types::QueryError;
 
 /// The rows of a whole replica.
-const ALL_ROWS: u64 = 1000;
+pub(super) const ALL_ROWS: u64 = 1000;
 /// The rows of a replica that has yet to catch up after a restart.
 const ROWS_WHILE_BEHIND: u64 = 880;
 
@@ -54,83 +53,6 @@ impl Cluster {
             member.liveness.epoch += 1;
             member.previous_liveness.epoch += 1;
         }
-    }
-
-    /// Runs the `INSERT` of a rewrite through `gateway`. Each range is read from one replica, and if that has
-    /// the rows, all replicas have them afterwards. KWDB needs about three times as many rounds, because its
-    /// second scan must also read a replica that lacks them.
-    ///
-    /// # Errors
-    /// Fails if there is no such table, or if the query crashes the gateway.
-    pub fn rewrite_table(
-        &mut self,
-        gateway: &Address,
-        database: &str,
-        table: &str,
-    ) -> Result<(), QueryError> {
-        self.insert_missing_rows(gateway, database, table).map(drop)
-    }
-
-    /// Like [`rewrite_table`](Self::rewrite_table), and returns the number of rows that were written.
-    #[doc(hidden)]
-    pub fn insert_missing_rows(
-        &mut self,
-        gateway: &Address,
-        database: &str,
-        table: &str,
-    ) -> Result<u64, QueryError> {
-        let mut written = 0;
-        for index in self.scan_table(gateway, database, table)? {
-            if let Some(range) = self.ranges.get_mut(index).filter(|range| !range.lacking_rows.is_empty()) {
-                range.lacking_rows.clear();
-                written += ALL_ROWS;
-            }
-        }
-        Ok(written)
-    }
-
-    /// Answers the count of a table's rows by period, as text. All simulated rows have the same time.
-    #[doc(hidden)]
-    pub fn count_by_period(
-        &mut self,
-        gateway: &Address,
-        database: &str,
-        table: &str,
-    ) -> Result<Vec<Vec<Option<String>>>, QueryError> {
-        let count = self.scan_table(gateway, database, table)?.len() as u64 * ALL_ROWS;
-        if count == 0 {
-            return Ok(Vec::new());
-        }
-        Ok(vec![vec![Some("2026-01-01 00:00:00+00:00".to_owned()), Some(count.to_string())]])
-    }
-
-    /// Reads one replica of each range, and returns the indices of the ranges in which that had the rows.
-    fn scan_table(
-        &mut self,
-        gateway: &Address,
-        database: &str,
-        table: &str,
-    ) -> Result<Vec<usize>, QueryError> {
-        let table = self.find_table(database, table).ok_or(QueryError::NoSuchTable)?;
-        let reads_followers = self.setting(FOLLOWER_READS).is_some_and(|value| value.parse() != Ok(0.0));
-        // The planner then follows a nil pointer (distsql_physical_planner.go).
-        if reads_followers && self.setting(RANGE_CACHE) == Some("true") {
-            self.kill_node(gateway);
-            return Err(QueryError::NotAccepting);
-        }
-
-        let mut with_rows = Vec::new();
-        for (index, range) in self.ranges.iter().enumerate().filter(|(_, range)| range.table == Some(table)) {
-            let mut readable =
-                if reads_followers { range.voters.clone() } else { Vec::from_iter(range.leaseholder) };
-            readable.retain(|store| self.store_up(*store));
-            self.rng.shuffle(&mut readable);
-
-            if readable.first().is_some_and(|store| !range.lacking_rows.contains(store)) {
-                with_rows.push(index);
-            }
-        }
-        Ok(with_rows)
     }
 
     /// Damages the time-series files of a node, as a power cut can. It keeps running, but each count of its rows crashes it,
@@ -191,7 +113,8 @@ impl Cluster {
         for table in BTreeSet::from_iter(in_database.filter_map(|range| range.table_id)) {
             for (name, sql_type) in [("ts", "TIMESTAMPTZ(3)"), ("device", "INT4"), ("reading", "FLOAT8")] {
                 let mut row = ColumnRow::new(table, name, sql_type);
-                row.is_primary_tag = name == "device";
+                row.is_tag = name == "device";
+                row.is_primary_tag = row.is_tag;
                 row.partition_days = Some(10);
                 rows.push(row);
             }

@@ -125,7 +125,8 @@ impl NodeServer {
             let message = format!("the simulator does not know this statement: {sql}");
             return Answered::Now(Err(SqlError::new("42601", message)));
         };
-        if matches!(statement, Statement::Rewrite { .. }) && !self.hub().cluster().may_pass(Gate::Rewrite) {
+        let writes_rows = matches!(&statement, Statement::Rewrite(rewrite) if rewrite.is_insert());
+        if writes_rows && !self.hub().cluster().may_pass(Gate::Rewrite) {
             return Answered::Hang;
         }
         // Every statement needs a quorum. Test for that with the cheapest query.
@@ -280,16 +281,16 @@ impl NodeServer {
                 cluster.create_table(TableSpec { kind: RangeKind::TimeSeries, ..spec })?;
                 Ok(Reply::Done("CREATE TABLE"))
             }
-            Statement::Rewrite { database, table } => cluster
-                .insert_missing_rows(self.address(), &database, &table)
+            Statement::Rewrite(insert) if insert.is_insert() => cluster
+                .insert_missing_rows(self.address(), &insert)
                 .map(Reply::Inserted)
                 .map_err(to_sql_error),
-            Statement::CountByPeriod { database, table } => {
-                let rows =
-                    cluster.count_by_period(self.address(), &database, &table).map_err(to_sql_error)?;
-                Ok(Reply::Rows { columns: ["time_bucket", "count"].map(str::to_owned).into(), rows })
+            Statement::Rewrite(query) => {
+                let rows = cluster.answer_rewrite(self.address(), &query).map_err(to_sql_error)?;
+                let columns = vec!["?column?".to_owned(); rows.first().map_or(1, Vec::len)];
+                Ok(Reply::Rows { columns, rows })
             }
-            Statement::SpecialRows => Ok(Reply::Done("SELECT 0")),
+            Statement::TimeOfSetting => Ok(Reply::Done("SELECT 0")),
             Statement::Split { database, table, points } => {
                 let was_split = cluster.split(&database, &table, points);
                 if !was_split {

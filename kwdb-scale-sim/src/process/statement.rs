@@ -5,7 +5,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use crate::model::ZoneTarget;
+use crate::model::{RewriteStatement, ZoneTarget};
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Statement {
@@ -40,17 +40,9 @@ pub(super) enum Statement {
         database: String,
         table: String,
     },
-    /// `INSERT INTO table SELECT * FROM table`.
-    Rewrite {
-        database: String,
-        table: String,
-    },
-    CountByPeriod {
-        database: String,
-        table: String,
-    },
-    /// The query for missing rows with NaN, of which the model has none.
-    SpecialRows,
+    Rewrite(RewriteStatement),
+    /// The query for the time at which balancing was switched off, which the model does not keep.
+    TimeOfSetting,
     /// `SPLIT AT`, with the number of split points.
     Split {
         database: String,
@@ -81,6 +73,10 @@ pub(super) enum Value {
 
 impl Statement {
     pub(super) fn parse(sql: &str) -> Option<Self> {
+        if let Some(statement) = RewriteStatement::parse(sql) {
+            return Some(Self::Rewrite(statement));
+        }
+
         let original = tokenize(sql.trim().trim_end_matches(';'));
         let lower: Vec<String> = original.iter().map(|token| token.to_ascii_lowercase()).collect();
         let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
@@ -99,11 +95,7 @@ impl Statement {
             ["select", "sha256", "(", "descriptor", ")", ..] => {
                 Some(Self::Constant("sha256", Value::Text("0")))
             }
-            ["select", "concat_ws", rest @ ..] if rest.contains(&"exists") => Some(Self::SpecialRows),
-            ["select", "time_bucket", rest @ ..] => {
-                let (database, table, _) = parse_table_name(rest.split(|token| *token == "from").nth(1)?)?;
-                Some(Self::CountByPeriod { database, table })
-            }
+            ["select", "\"lastupdated\"", ..] => Some(Self::TimeOfSetting),
             ["select", ..] => is_health_query(&lower).then_some(Self::Health),
             ["show", "cluster", "setting", rest @ ..] => Some(Self::ShowClusterSetting(rest.concat())),
             ["show", name] => Some(Self::Show((*name).to_owned())),
@@ -119,7 +111,6 @@ impl Statement {
             ["alter", "table", rest @ ..] if rest.windows(2).any(|pair| pair == ["split", "at"]) => {
                 parse_split(rest)
             }
-            ["insert", "into", rest @ ..] => parse_rewrite(rest),
             ["create", "stream", name, "into", ..] => Some(Self::CreateStream(unquoted(name))),
             ["alter", "stream", name, "set", rest @ ..] => parse_alter_stream(name, rest),
             ["alter", rest @ ..] => parse_configure_zone(rest, &original),
@@ -168,19 +159,6 @@ fn parse_create_table(rest: &[&str]) -> Option<Statement> {
         }
     }
     Some(Statement::CreateTable { database, table, partitions })
-}
-
-/// Parses `db.table (columns) SELECT columns FROM db.table … NOT EXISTS …`. KWDB also accepts other forms, but
-/// they damage the table.
-fn parse_rewrite(rest: &[&str]) -> Option<Statement> {
-    let (database, table, rest) = parse_table_name(rest)?;
-    let rest = rest.strip_prefix(&["("])?;
-    let (columns, rest) = rest.split_at(rest.iter().position(|token| *token == ")")?);
-    let rest = rest.strip_prefix(&[")", "select"])?.strip_prefix(columns)?;
-    let (source_database, source, rest) = parse_table_name(rest.strip_prefix(&["from"])?)?;
-
-    let is_rewrite = source_database == database && source == table && rest.contains(&"exists");
-    is_rewrite.then_some(Statement::Rewrite { database, table })
 }
 
 /// Parses `db.table SPLIT AT …`.

@@ -1,25 +1,45 @@
 //! The only way by which rows are written. It is no port, so a user's `FactSource` never gets a write.
 
+use std::ops::{Bound, RangeBounds};
+
 use async_trait::async_trait;
-use jiff::SignedDuration;
-use kwdb_scale_core::comparison::rewrite::Table;
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::comparison::rewrite::{Source, Table, Window};
+use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::topology::{Address, ClusterId};
 use kwdb_scale_sql::RewriteSession;
 
 use super::Access;
 
-pub(crate) type TextRows = Vec<Vec<Option<String>>>;
+pub(crate) type TextRow = Vec<Option<String>>;
+pub(crate) type TextRows = Vec<TextRow>;
 
+/// Some rows of a table.
+#[derive(Clone, Debug)]
+pub(crate) struct Part {
+    pub(crate) window: Window,
+    /// `None` is all.
+    pub(crate) devices: Option<Vec<String>>,
+}
+
+/// [`Table`] describes the answers.
+#[derive(Clone, Copy)]
 pub(crate) enum Read<'a> {
     /// A digest of the definition of the table with this id.
     Definition(u64),
-    CountsByPeriod(&'a Table, SignedDuration),
-    SpecialRows(&'a Table),
+    /// The time at which time-series balancing was switched off, if it is off.
+    BalancingOffSince,
+    NewestTime(&'a Table, &'a Part),
+    CountsByPeriod(&'a Table, &'a Part, SignedDuration),
+    Devices(&'a Table),
+    Digests(&'a Table, &'a Part, Option<SignedDuration>),
+    SpecialRows(&'a Table, &'a Part, &'a Source),
 }
 
+#[derive(Clone, Copy)]
 pub(crate) enum Write<'a> {
-    MissingRows(&'a Table),
+    MissingRows(&'a Table, &'a Part, &'a Source),
     /// An insert that the server has composed.
     SpecialRow(&'a str),
 }
@@ -33,6 +53,7 @@ pub(crate) trait Session: Send {
 }
 
 impl Access {
+    /// The session connects at its first call.
     pub(crate) fn session(&self, cluster: &ClusterId, gateway: &Address) -> Box<dyn Session> {
         match self {
             Self::Real(real) => {
@@ -46,25 +67,53 @@ impl Access {
     }
 }
 
+impl Part {
+    pub(crate) const ALL: Self = Self { window: (Bound::Unbounded, Bound::Unbounded), devices: None };
+
+    pub(crate) fn within(window: impl RangeBounds<Timestamp>) -> Self {
+        Self { window: (window.start_bound().cloned(), window.end_bound().cloned()), devices: None }
+    }
+
+    fn of(&self, table: &Table) -> Table {
+        let rows = table.within(self.window);
+        match &self.devices {
+            Some(devices) => rows.of_devices(devices.clone()),
+            None => rows,
+        }
+    }
+}
+
+impl Read<'_> {
+    /// Returns `None` if the answer is known to be empty.
+    fn sql(self) -> Option<String> {
+        Some(match self {
+            Self::Definition(table) => {
+                format!("SELECT sha256(descriptor) FROM system.descriptor WHERE id = {table}")
+            }
+            Self::BalancingOffSince => format!(
+                "SELECT \"lastUpdated\"::TIMESTAMPTZ FROM system.settings WHERE name = '{TS_REBALANCE}' AND value = 'false'"
+            ),
+            Self::NewestTime(table, part) => part.of(table).select_newest_time(),
+            Self::CountsByPeriod(table, part, length) => part.of(table).count_by_period(length),
+            Self::Devices(table) => table.select_devices(),
+            Self::Digests(table, part, length) => part.of(table).digest_by_period(length),
+            Self::SpecialRows(table, part, source) => part.of(table).select_special_rows(source)?,
+        })
+    }
+}
+
 #[async_trait]
 impl Session for RewriteSession {
     async fn read(&mut self, read: Read<'_>) -> Result<TextRows, PortError> {
-        let sql = match read {
-            Read::Definition(table) => {
-                format!("SELECT sha256(descriptor) FROM system.descriptor WHERE id = {table}")
-            }
-            Read::CountsByPeriod(table, length) => table.count_by_period(length),
-            Read::SpecialRows(table) => match table.select_special_rows_with_keys() {
-                Some(sql) => sql,
-                None => return Ok(Vec::new()),
-            },
-        };
+        let Some(sql) = read.sql() else { return Ok(Vec::new()) };
         Self::read(self, &sql).await
     }
 
     async fn write(&mut self, write: Write<'_>) -> Result<u64, PortError> {
         match write {
-            Write::MissingRows(table) => Self::write(self, &table.insert_missing_rows()).await,
+            Write::MissingRows(table, part, source) => {
+                Self::write(self, &part.of(table).insert_missing_rows(source)).await
+            }
             // The server's error may quote a value.
             Write::SpecialRow(sql) => Self::write(self, sql).await.map_err(|error| {
                 PortError::new(
@@ -84,6 +133,7 @@ mod simulated {
     use kwdb_scale_core::ports::{PortError, PortErrorKind};
     use kwdb_scale_core::topology::Address;
     use kwdb_scale_sim::memory::World;
+    use kwdb_scale_sim::model::RewriteStatement;
 
     use super::{Read, Session, TextRows, Write};
 
@@ -98,19 +148,21 @@ mod simulated {
     #[async_trait]
     impl Session for Simulated {
         async fn read(&mut self, read: Read<'_>) -> Result<TextRows, PortError> {
-            let Read::CountsByPeriod(table, _) = read else { return Ok(Vec::new()) };
-            let (database, table) = table.names();
-            self.world.cluster().count_by_period(&self.gateway, database, table).map_err(port_error)
+            let Some(query) = read.sql().and_then(|sql| RewriteStatement::parse(&sql)) else {
+                return Ok(Vec::new());
+            };
+            self.world.cluster().answer_rewrite(&self.gateway, &query).map_err(port_error)
         }
 
         async fn write(&mut self, write: Write<'_>) -> Result<u64, PortError> {
-            let Write::MissingRows(table) = write else { return Ok(0) };
-            let (database, table) = table.names();
+            let Write::MissingRows(table, part, source) = write else { return Ok(0) };
+            let insert = RewriteStatement::parse(&part.of(table).insert_missing_rows(source));
+            let insert = insert.ok_or_else(|| port_error("the simulator does not know this insert"))?;
 
             // The caller must get the chance to stop.
             tokio::task::yield_now().await;
             self.world.advance(STATEMENT_TAKES);
-            self.world.cluster().insert_missing_rows(&self.gateway, database, table).map_err(port_error)
+            self.world.cluster().insert_missing_rows(&self.gateway, &insert).map_err(port_error)
         }
     }
 

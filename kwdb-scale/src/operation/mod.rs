@@ -27,6 +27,7 @@ pub use handle::Operation;
 pub use leftovers::Leftover;
 pub(crate) use lock::HeldLock;
 pub use outcome::{Proof, Stopped};
+pub(crate) use recommission::find_node;
 pub use recommission::{Recommission, Recommissioned};
 pub use resume::ResumeOptions;
 pub use unfinished::Unfinished;

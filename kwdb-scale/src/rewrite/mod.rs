@@ -1,10 +1,21 @@
 //! Restores the rows that time-series replicas lack.
+//!
+//! [`rounds`] takes each table through its [`cure`]. That finds the [`differences`] between its replicas and their
+//! [`devices`], each by a [`survey`]. The [`judge`] then names the replicas to copy from, or raises a [`doubt`].
 
 mod balancing;
+mod cure;
+mod devices;
+mod differences;
+mod doubt;
+mod judge;
+mod last_minutes;
 mod outcome;
+mod periods;
 mod rounds;
 mod setting;
 mod statements;
+mod survey;
 #[cfg(test)]
 #[cfg(feature = "sim")]
 mod tests;
@@ -12,27 +23,46 @@ mod watch;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::comparison::rewrite::Obstacle;
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::request::NodeRef;
+use kwdb_scale_core::topology::{ClusterId, NodeClass};
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+pub use self::doubt::{Doubt, DoubtKind};
 pub use self::outcome::{RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 use self::rounds::Rounds;
+use self::statements::{Gateway, Sessions};
+use self::survey::Nodes;
 use self::watch::Watch;
-use crate::access::session::Session;
 use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::Error;
+use crate::operation::find_node;
 use crate::rows::{RowStatus, Seen};
 
 type OnProgress<'a> = &'a mut (dyn FnMut(RewriteProgress) + Send);
 
+/// A rewrite that may begin.
+struct Order {
+    seen: Seen,
+    trusted: Option<Nodes>,
+    watch: Watch,
+    sessions: Sessions,
+}
+
 /// # Restoring time-series rows
 impl Cluster {
-    /// Gives every replica of [some tables](RowStatus::tables_to_rewrite) each row that any replica has.
+    /// Compares the values of time-series replicas, and restores the inserts that a power cut has taken from some.
     ///
-    /// **Let a person approve `seen` first,** and show them [the risks](Rewritten::RISKS). This writes only to
-    /// its tables, within its [window](Self::compare_rows_with_window), and skips those that are equal now.
+    /// It compares the last minutes before the cut in every table of `seen`, and the hours that differ in
+    /// [those with a short replica](RowStatus::tables_to_rewrite). It writes to a table only if all its differences look
+    /// like lost inserts, or if `seen` [names the nodes to trust](RowStatus::trust). Otherwise the table is
+    /// [refused](RewriteOutcome::Refused), with its [doubts](RewrittenTable::doubts). It never deletes a row, and writes
+    /// only within the [window](Self::compare_rows_with_window).
+    ///
+    /// **Let a person approve `seen` first,** and show them [the risks](Rewritten::RISKS).
     ///
     /// It uses the configured SQL login, which must be an admin's. It takes no lock and writes no journal, and
     /// stops as soon as an operation runs, a member is down, or a replica moves. It may be repeated.
@@ -65,7 +95,7 @@ impl Cluster {
     }
 
     /// Tests whether [`rewrite_rows`](Self::rewrite_rows) could begin now, and changes nothing. Call it before you ask
-    /// a person, because time-series balancing is on by default, and that refuses a rewrite.
+    /// a person, because time-series balancing is on by default, and that refuses a rewrite of a short replica.
     ///
     /// # Errors
     /// Returns the error with which `rewrite_rows` would fail.
@@ -79,24 +109,24 @@ impl Cluster {
         on_progress: OnProgress<'a>,
     ) -> BoxFuture<'a, Result<Rewritten, Error>> {
         Box::pin(async move {
-            let (watch, session) = self.prepare_rewrite(status).await?;
-            let seen = &status.seen;
+            let order = self.prepare_rewrite(status).await?;
             // A journal that cannot be read must not hold the cure back. The watch still minds the lock.
-            if !seen.tables.is_empty() {
+            if !order.seen.tables.is_empty() {
                 let _ = self.end_last_parts().await;
             }
 
-            let mut rewritten = self.rewrite_in_task(seen.clone(), watch, session, on_progress).await?;
+            let mut rewritten = self.rewrite_in_task(order, on_progress).await?;
             if rewritten.is_complete() {
-                self.release_balancing(seen, &mut rewritten, on_progress).await;
+                self.release_balancing(&status.seen, &mut rewritten, on_progress).await;
             }
             Ok(rewritten)
         })
     }
 
-    async fn prepare_rewrite(&self, status: &RowStatus) -> Result<(Watch, Box<dyn Session>), Error> {
+    async fn prepare_rewrite(&self, status: &RowStatus) -> Result<Order, Error> {
         let observation = self.observe().await?;
-        let (Some(wanted), Some(found)) = (&status.seen.cluster_id, observation.cluster_id.known()) else {
+        let seen = status.seen.clone();
+        let (Some(wanted), Some(found)) = (&seen.cluster_id, observation.cluster_id.known()) else {
             return Err(Error::unreadable(
                 PortErrorKind::Malformed,
                 "the cluster's id is unknown; compare the rows again",
@@ -108,33 +138,64 @@ impl Cluster {
             return Err(refusal(crash));
         }
 
-        let session = self.0.access.session(wanted, &observation.gateway);
+        let trusted = self.find_trusted(&observation, &seen.trusted).map_err(refusal)?;
+        let sessions = self.open_sessions(wanted, &observation).map_err(refusal)?;
         let watch = Watch::new(self, observation);
-        if !status.seen.tables.is_empty() {
+        if status.tables_to_rewrite().next().is_some() {
+            watch.begin_writing();
+        }
+        if !seen.tables.is_empty() {
             watch.look_before_start().await.map_err(refusal)?;
         }
-        Ok((watch, session))
+        Ok(Order { seen, trusted, watch, sessions })
+    }
+
+    fn find_trusted(&self, observation: &Observation, names: &[NodeRef]) -> Result<Option<Nodes>, Obstacle> {
+        let obstacle = |message| Obstacle {
+            check: "rewrite-trust",
+            message,
+            cure: "name the members whose rows are right; status lists all members".to_owned(),
+        };
+
+        let inventory = self.inventory();
+        let mut nodes = Nodes::new();
+        for name in names {
+            let id = find_node(observation, &inventory, name).map_err(obstacle)?;
+            if observation.nodes.get(&id).is_none_or(|node| node.class == NodeClass::Removed) {
+                return Err(obstacle(format!("{id} has been removed, so it has no rows to trust")));
+            }
+            nodes.insert(id);
+        }
+        Ok((!nodes.is_empty()).then_some(nodes))
+    }
+
+    fn open_sessions(&self, cluster: &ClusterId, observation: &Observation) -> Result<Sessions, Obstacle> {
+        let own =
+            *observation.gateway_node.known().ok_or_else(|| Obstacle::unreadable("its id is unknown"))?;
+        let open = |node, address: &_| Gateway { node, session: self.0.access.session(cluster, address) };
+
+        let inventory = self.inventory();
+        let members = observation.of_class(NodeClass::Member).filter(|node| node.id != own);
+        let others = members.filter_map(|node| observation.gateway_of(node, &inventory));
+        Ok(Sessions {
+            main: open(own, &observation.gateway),
+            others: others.map(|gateway| open(gateway.node, &gateway.sql_address)).collect(),
+        })
     }
 
     /// The task outlives a dropped future, so that it can restore the setting.
-    async fn rewrite_in_task(
-        &self,
-        seen: Seen,
-        watch: Watch,
-        session: Box<dyn Session>,
-        on_progress: OnProgress<'_>,
-    ) -> Result<Rewritten, Error> {
+    async fn rewrite_in_task(&self, order: Order, on_progress: OnProgress<'_>) -> Result<Rewritten, Error> {
         let (sender, mut progress) = mpsc::unbounded_channel();
         let cluster = self.clone();
         let work = async move {
             let _delays_close = cluster.0.admission.enter().await?;
-            let mut rounds = Rounds::new(seen, watch, session, sender.clone());
+            let mut rounds = Rounds::new(order, sender.clone());
 
             let result = tokio::select! {
                 biased;
                 () = sender.closed() => Err(stop_on_request()),
                 () = cluster.0.admission.closed() => Err(stop_on_request()),
-                result = rounds.run() => result,
+                result = Box::pin(rounds.run()) => result,
             };
             Ok(rounds.finish(result.err()).await)
         };

@@ -6,8 +6,9 @@ use std::ops::Range;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::Finding;
-use kwdb_scale_core::comparison::rewrite::RISKS;
 use serde::Serialize;
+
+use super::doubt::{Doubt, abridge_devices};
 
 const LINES_SHOWN: usize = 10;
 
@@ -17,7 +18,7 @@ const LINES_SHOWN: usize = 10;
 #[must_use = "a replica may still be short, or a setting may still be on"]
 #[non_exhaustive]
 pub struct Rewritten {
-    /// The result for each table.
+    /// The result for each time-series table that has several replicas.
     pub tables: Vec<RewrittenTable>,
     /// The reason why it has ended early.
     ///
@@ -30,6 +31,7 @@ pub struct Rewritten {
     /// | `rewrite-supported` | KWDB is too old, or keeps duplicates |
     /// | `rewrite-setting` | The setting for random replicas cannot be changed, or somebody else has changed it. Or balancing cannot be switched on |
     /// | `count-crashed`, `cluster-readable` | A count has crashed a member, or the cluster does not answer |
+    /// | `rewrite-trust` | A trusted node is no member |
     /// | `rewrite-stopped` | The handle was closed |
     pub stopped_by: Option<Finding>,
     /// The statement that a person must run, because the setting for random replicas is still on. Either it could
@@ -49,13 +51,19 @@ pub struct RewrittenTable {
     /// The state in which it was left.
     #[serde(flatten)]
     pub outcome: RewriteOutcome,
-    /// The number of rounds that it took part in.
+    /// The differences that are left to a person, if the outcome is `Refused` or `Differs`.
+    pub doubts: Vec<Doubt>,
+    /// The spans of time in which the values and tags of its replicas were compared, in order.
+    pub compared: Vec<Range<Timestamp>>,
+    /// The number of rounds of writing. In each, KWDB picks the replicas at random.
     pub rounds: usize,
     /// The number of rows that were written, without those of a statement that has failed or was cut short.
     pub rows_written: u64,
     /// The spans of time in which rows were written, in order. Check the values there. A span is also listed if its
     /// statement has failed or was cut short, because that may have written rows.
     pub spans: Vec<Range<Timestamp>>,
+    /// The devices whose rows were written in those spans, each by its primary tags, as SQL.
+    pub devices: BTreeSet<String>,
     /// The hours that differ, but that no statement can name, such as one before the year 1. They are given as KWDB
     /// prints them, and were not rewritten.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -70,8 +78,15 @@ pub struct RewrittenTable {
 #[serde(rename_all = "snake_case", tag = "outcome", content = "detail")]
 #[non_exhaustive]
 pub enum RewriteOutcome {
-    /// Its replicas have equal counts. With no rounds, they had them before.
+    /// Its replicas have equal counts, and equal values and tags where those were
+    /// [compared](RewrittenTable::compared). With no rounds, they had them before.
     Equal,
+    /// Nothing was written, because of its [doubts](RewrittenTable::doubts).
+    Refused,
+    /// Rows were written, and its [doubts](RewrittenTable::doubts) remain.
+    Differs,
+    /// The server does not show which replica a query has read, so no row is copied. Remove the short node instead.
+    ReaderUnknown,
     /// A replica is still short.
     Short,
     /// The counts of its replicas differ, but those of no hour do. Suspect false stored counts, or a retention.
@@ -88,14 +103,14 @@ pub enum RewriteOutcome {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum RewriteProgress {
-    /// It compares the replicas of the remaining tables.
+    /// It compares the counts of the remaining tables.
     Comparing {
         /// The number of ranges that were counted.
         counted: usize,
         /// The number of all.
         of: usize,
     },
-    /// It looks for the hours in which the replicas of this table differ.
+    /// It compares the values of this table.
     Searching(String),
     /// A round begins on one table.
     #[non_exhaustive]
@@ -104,16 +119,23 @@ pub enum RewriteProgress {
         table: String,
         /// The number of the round, from 1.
         round: usize,
-        /// The number of rounds before its first comparison.
-        least: usize,
         /// The rows that were written to this table so far.
         rows_written: u64,
+        /// The rows that it lacks, with those that were written.
+        rows_missing: u64,
     },
 }
 
 impl Rewritten {
-    /// What a person must know before a rewrite. The wording may change.
-    pub const RISKS: &str = RISKS;
+    /// The risks that a person must know before a rewrite, one on each line. The wording may change.
+    pub const RISKS: &str = "\
+        A replica that has lost the DELETE of its newest rows looks like the only one that has kept them, so those rows \
+        come back. The result lists what was written.\n\
+        The rows and values of a node that you trust are copied without a test, and overwrite those of the others.\n\
+        A row that a client deletes or corrects while it is being copied can come back. So stop such clients, and alter no \
+        table meanwhile.\n\
+        If a primary tag contains a zero byte, its rows are copied to another device. That cannot be detected.\n\
+        During the rewrite, clients read random replicas, and so can miss rows. Streams do not capture the written rows.";
 
     /// Returns `true` if every table is equal, no row was left out, and the setting is restored.
     pub fn is_complete(&self) -> bool {
@@ -125,13 +147,27 @@ impl Rewritten {
 
 impl fmt::Display for Rewritten {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for table in &self.tables {
+        let is_news = |table: &&RewrittenTable| table.outcome != RewriteOutcome::Equal || table.rounds > 0;
+        for table in self.tables.iter().filter(is_news) {
             table.fmt(f)?;
             writeln!(f)?;
         }
 
+        let kinds =
+            BTreeSet::from_iter(self.tables.iter().flat_map(|table| &table.doubts).map(|doubt| doubt.kind));
+        let mut cures = Vec::from_iter(kinds.into_iter().map(|kind| kind.cure()));
+        cures.dedup();
+        for cure in cures {
+            writeln!(f, "cure: {cure}")?;
+        }
+
         let equal = self.tables.iter().filter(|table| table.outcome == RewriteOutcome::Equal).count();
         write!(f, "{equal} of {} tables have equal replicas now", self.tables.len())?;
+        if equal > 0 {
+            f.write_str(
+                ": in their counts, and in the values and tags before the cut and wherever counts differed",
+            )?;
+        }
         if let Some(Finding { message, cure, .. }) = &self.stopped_by {
             write!(f, "\nthe rewrite has stopped: {message}\ncure: {}", cure.as_deref().unwrap_or_default())?;
         }
@@ -146,25 +182,50 @@ impl fmt::Display for Rewritten {
 }
 
 impl RewrittenTable {
-    pub(super) fn add_span(&mut self, new: Range<Timestamp>) {
-        let touching = self.spans.extract_if(.., |span| span.start <= new.end && new.start <= span.end);
-        let joined = touching.fold(new.clone(), |all, span| all.start.min(span.start)..all.end.max(span.end));
-
-        self.spans.push(joined);
-        self.spans.sort_by_key(|span| span.start);
+    pub(super) fn new(table: String) -> Self {
+        Self {
+            table,
+            outcome: RewriteOutcome::Unfinished,
+            doubts: Vec::new(),
+            compared: Vec::new(),
+            rounds: 0,
+            rows_written: 0,
+            spans: Vec::new(),
+            devices: BTreeSet::new(),
+            unnamed_hours: BTreeSet::new(),
+            left_out: BTreeSet::new(),
+        }
     }
 }
 
 impl fmt::Display for RewrittenTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { table, outcome, rounds, rows_written, spans, unnamed_hours, left_out } = self;
-        let noun = if *rounds == 1 { "round" } else { "rounds" };
-        write!(f, "{table}: {rows_written} rows written in {rounds} {noun}; {outcome}")?;
+        let Self {
+            table,
+            outcome,
+            doubts,
+            rounds,
+            rows_written,
+            spans,
+            devices,
+            unnamed_hours,
+            left_out,
+            ..
+        } = self;
+        let rows = if *rows_written == 1 { "row" } else { "rows" };
+        match rounds {
+            0 => write!(f, "{table}: nothing was written; {outcome}")?,
+            1 => write!(f, "{table}: {rows_written} {rows} written in 1 round; {outcome}")?,
+            _ => write!(f, "{table}: {rows_written} {rows} written in {rounds} rounds; {outcome}")?,
+        }
+        for doubt in doubts {
+            write!(f, "\n  {doubt}")?;
+        }
 
         let time = |at: Timestamp| at.strftime("%Y-%m-%d %H:%M:%S%.f");
         let spans =
             spans.iter().map(|span| format!("from {} until {} UTC", time(span.start), time(span.end)));
-        write_list(f, "check the values in these spans of time, in which rows were written", spans)?;
+        write_list(f, &format!("it has written rows of the devices {}", abridge_devices(devices)), spans)?;
 
         let title =
             "these hours differ, but no statement can name them, so send their rows again from their source";
@@ -203,13 +264,18 @@ impl fmt::Display for RewriteOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Equal => "its replicas are equal",
+            Self::Refused => "its replicas differ in a way that a person must judge",
+            Self::Differs => "its replicas still differ in a way that a person must judge",
+            Self::ReaderUnknown => {
+                "the server does not show which replica it reads: see \"Cure short replicas\" in docs/power-cuts.md"
+            }
             Self::Short => "a replica is still short: see \"If a difference remains\" in docs/power-cuts.md",
             Self::SuspectStoredCounts => {
                 "its replicas differ, but no hour does: see \"False stored counts\" in docs/power-cuts.md"
             }
             Self::NotCompared => "not all of its replicas could be compared: run status --rows",
             Self::Unfinished => "it is unfinished",
-            Self::Failed(why) => return write!(f, "it was given up, because {why}"),
+            Self::Failed(why) => return write!(f, "it was given up, because {why}; remove the cause, and try again"),
         })
     }
 }
@@ -218,9 +284,9 @@ impl fmt::Display for RewriteProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Comparing { counted, of } => write!(f, "comparing rows: {counted} of {of} ranges"),
-            Self::Searching(table) => write!(f, "{table}: looking for the hours that differ"),
-            Self::Writing { table, round, least, rows_written } => {
-                write!(f, "{table}: round {round} of at least {least}, {rows_written} rows written")
+            Self::Searching(table) => write!(f, "{table}: comparing the values of its replicas"),
+            Self::Writing { table, round, rows_written, rows_missing } => {
+                write!(f, "{table}: round {round}, {rows_written} of {rows_missing} rows written")
             }
         }
     }

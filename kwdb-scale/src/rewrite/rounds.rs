@@ -1,4 +1,4 @@
-//! Alternates between rounds of writing and comparisons, until each table is equal or given up.
+//! Cures one table after another, and then compares the counts of those that have differed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -11,63 +11,79 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::rows::ColumnRow;
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::Order;
+use super::cure::{Cure, Terms, Values};
+use super::last_minutes::{find_cuts, stated_cut};
 use super::outcome::{RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
+use super::periods::Span;
 use super::setting::RandomReplicas;
-use super::statements::{Setback, Statements, Target, ranges_of};
+use super::statements::{Sessions, Setback, Statements, Target, ranges_of};
+use super::survey::Nodes;
 use super::watch::Watch;
-use crate::access::session::{Read, Session};
-use crate::rows::Seen;
+use crate::access::session::{Part, Read};
+use crate::rows::{Counts, SeenTable};
 
-const FURTHER_ROUNDS: usize = 8;
-const MOST_ROUNDS: usize = 80;
-const MOST_ERRORS: usize = 3;
+/// A search can miss an hour by chance, so a table whose counts still differ gets a second one.
+const PASSES: usize = 2;
 
 pub(super) struct Rounds {
     watch: Watch,
-    session: Box<dyn Session>,
+    sessions: Sessions,
     setting: RandomReplicas,
     window: Window,
+    trusted: Option<Nodes>,
+    stated_cut: Option<Span>,
     progress: UnboundedSender<RewriteProgress>,
     tables: BTreeMap<u64, Tally>,
 }
 
 struct Tally {
     result: RewrittenTable,
-    errors: usize,
-    finds_nothing: bool,
+    counts: Counts,
 }
 
 impl Rounds {
-    pub(super) fn new(
-        seen: Seen,
-        watch: Watch,
-        session: Box<dyn Session>,
-        progress: UnboundedSender<RewriteProgress>,
-    ) -> Self {
-        let tables = seen.tables.into_iter().map(|(id, name)| (id, Tally::new(name))).collect();
-        let setting = RandomReplicas::new(&watch.ports, &watch.first);
-        Self { watch, session, setting, window: seen.window, progress, tables }
+    pub(super) fn new(order: Order, progress: UnboundedSender<RewriteProgress>) -> Self {
+        let Order { seen, trusted, watch, sessions } = order;
+        let tally = |SeenTable { name, counts }| Tally { result: RewrittenTable::new(name), counts };
+        Self {
+            setting: RandomReplicas::new(&watch.ports, &watch.first),
+            watch,
+            sessions,
+            window: seen.window,
+            trusted,
+            stated_cut: seen.cut.map(stated_cut),
+            progress,
+            tables: seen.tables.into_iter().map(|(id, table)| (id, tally(table))).collect(),
+        }
     }
 
     /// May be dropped at any time, if [`finish`](Self::finish) follows.
     pub(super) async fn run(&mut self) -> Result<(), Obstacle> {
+        if self.tables.is_empty() {
+            return Ok(());
+        }
         let targets = self.read_targets().await?;
-        self.compare().await?;
+        let cuts = self.read_cuts().await?;
 
-        while self.tables.values().any(Tally::is_open) {
+        for pass in 1..=PASSES {
+            if !self.tables.values().any(Tally::is_open) {
+                break;
+            }
+
             self.setting.switch_on(&self.watch.look().await?).await?;
             for target in &targets {
-                self.write_or_give_up(target).await?;
+                self.cure_or_give_up(target, &cuts, pass == PASSES).await?;
             }
             self.setting.restore().await?;
-            self.compare().await?;
+            self.compare_counts(pass == PASSES).await?;
         }
         Ok(())
     }
 
     pub(super) async fn finish(mut self, obstacle: Option<Obstacle>) -> Rewritten {
         // This closes the connection of a statement that was cut short.
-        drop(self.session);
+        drop(self.sessions);
         let failure = self.setting.restore().await.err();
 
         let unrestored = self.setting.statement_owed();
@@ -89,29 +105,43 @@ impl Rounds {
         }
     }
 
+    async fn read_cuts(&mut self) -> Result<Vec<Span>, Obstacle> {
+        let rows = self.watch.during(self.sessions.main.session.read(Read::BalancingOffSince)).await?;
+        let rows = rows.map_err(|error| Obstacle::unreadable(&error.chain()))?;
+        let since = rows.into_iter().flatten().flatten().find_map(|time| time.parse().ok());
+
+        // A mistaken statement must not hide the minutes before the true cut.
+        let mut cuts = find_cuts(&self.watch.first, since);
+        cuts.extend(self.stated_cut.clone());
+        Ok(cuts)
+    }
+
     async fn read_targets(&mut self) -> Result<Vec<Target>, Obstacle> {
         let mut definitions = Vec::new();
         for id in self.tables.keys() {
-            definitions.push(self.watch.during(self.session.read(Read::Definition(*id))).await?);
+            definitions
+                .push(self.watch.during(self.sessions.main.session.read(Read::Definition(*id))).await?);
         }
         let columns = self.read_columns().await;
 
         let first = &self.watch.first;
         let mut targets = Vec::new();
         for ((&id, tally), definition) in self.tables.iter_mut().zip(definitions) {
-            let has_many_replicas = ranges_of(first, id).any(|range| range.replicas.len() > 3);
-            match (describe_table(first, id, &columns, self.window), definition) {
+            match (describe_table(first, id, &columns), definition) {
                 (Ok(table), Ok(definition)) => {
-                    targets.push(Target { id, table, definition, has_many_replicas })
+                    targets.push(Target { id, table, window: self.window, definition })
                 }
                 (Err(why), _) => tally.give_up(why),
                 (_, Err(error)) => tally.give_up(format!("its definition cannot be read: {}", error.chain())),
             }
         }
+
+        // The ranges of a dropped table stay for a while.
+        self.tables.retain(|id, tally| tally.counts == Counts::Differ || !is_dropped(first, *id, &columns));
         Ok(targets)
     }
 
-    async fn read_columns(&mut self) -> BTreeMap<String, Fact<Vec<ColumnRow>>> {
+    async fn read_columns(&mut self) -> Columns {
         let Watch { cluster, first, .. } = &self.watch;
         let databases = self.tables.keys().filter_map(|id| ranges_of(first, *id).next()?.database.clone());
 
@@ -123,27 +153,39 @@ impl Rounds {
         columns
     }
 
-    async fn write_or_give_up(&mut self, target: &Target) -> Result<(), Obstacle> {
+    async fn cure_or_give_up(
+        &mut self,
+        target: &Target,
+        cuts: &[Span],
+        is_last_pass: bool,
+    ) -> Result<(), Obstacle> {
         let Some(tally) = self.tables.get_mut(&target.id) else { return Ok(()) };
-        let mut statements = Statements { watch: &self.watch, session: &mut *self.session, target };
+        if !tally.is_open() {
+            return Ok(());
+        }
 
-        while tally.is_open() {
-            match tally.write_rounds(&mut statements, self.window, &self.progress).await {
-                Ok(()) => break,
-                Err(Setback::Obstacle(obstacle)) => return Err(obstacle),
-                Err(Setback::Altered) => tally.give_up("it was altered or dropped meanwhile".to_owned()),
-                Err(Setback::Error(error)) => {
-                    tally.errors += 1;
-                    if tally.errors == MOST_ERRORS {
-                        tally.give_up(format!("its statements keep failing: {}", error.chain()));
-                    }
-                }
+        let terms = Terms {
+            cuts,
+            stated_cut: self.stated_cut.as_ref(),
+            trusted: self.trusted.as_ref(),
+            do_counts_differ: tally.counts == Counts::Differ,
+        };
+        let statements = Statements { watch: &self.watch, sessions: &mut self.sessions, target };
+        let cure = Cure { statements, result: &mut tally.result, progress: &self.progress };
+
+        match cure.run(terms).await {
+            Ok(values) => tally.note_values(values, is_last_pass, self.window),
+            Err(Setback::Obstacle(obstacle)) => return Err(obstacle),
+            Err(Setback::Altered) => tally.give_up("it was altered or dropped meanwhile".to_owned()),
+            Err(Setback::ReaderUnknown) => tally.result.outcome = RewriteOutcome::ReaderUnknown,
+            Err(Setback::Error(error)) => {
+                tally.give_up(format!("its statements keep failing: {}", error.chain()))
             }
         }
         Ok(())
     }
 
-    async fn compare(&mut self) -> Result<(), Obstacle> {
+    async fn compare_counts(&mut self, is_last_pass: bool) -> Result<(), Obstacle> {
         let open =
             BTreeSet::from_iter(self.tables.iter().filter(|(_, tally)| tally.is_open()).map(|(id, _)| *id));
         if open.is_empty() {
@@ -159,27 +201,13 @@ impl Rounds {
         }
 
         for (id, tally) in self.tables.iter_mut().filter(|(_, tally)| tally.is_open()) {
-            tally.note_comparison(judge(&now, &comparison, *id), self.window);
+            tally.note_counts(&now, &comparison, *id, is_last_pass);
         }
         Ok(())
     }
 }
 
 impl Tally {
-    fn new(table: String) -> Self {
-        let outcome = RewriteOutcome::Unfinished;
-        let result = RewrittenTable {
-            table,
-            outcome,
-            rounds: 0,
-            rows_written: 0,
-            spans: Vec::new(),
-            unnamed_hours: BTreeSet::new(),
-            left_out: BTreeSet::new(),
-        };
-        Self { result, errors: 0, finds_nothing: false }
-    }
-
     fn is_open(&self) -> bool {
         self.result.outcome == RewriteOutcome::Unfinished
     }
@@ -188,76 +216,60 @@ impl Tally {
         self.result.outcome = RewriteOutcome::Failed(why);
     }
 
-    /// Runs the rounds up to the next comparison.
-    async fn write_rounds(
-        &mut self,
-        statements: &mut Statements<'_>,
-        window: Window,
-        progress: &UnboundedSender<RewriteProgress>,
-    ) -> Result<(), Setback> {
+    /// Leaves the table open if its counts must be compared.
+    fn note_values(&mut self, values: Values, is_last_pass: bool, window: Window) {
         let result = &mut self.result;
-        let _ = progress.send(RewriteProgress::Searching(result.table.clone()));
-        let mut slices = statements.find_slices(window, result).await?;
-        // One search can miss a gap by chance.
-        if slices.is_empty() {
-            slices = statements.find_slices(window, result).await?;
-        }
-        self.finds_nothing = slices.is_empty();
-        if self.finds_nothing {
-            return Ok(());
-        }
-
-        // A round finds a gap with a chance of 2/9, or 4/25 among five replicas. While clients write, a comparison
-        // misses a small gap, so it cannot end the rounds sooner.
-        let least = if statements.target.has_many_replicas { 48 } else { 32 };
-        for round in result.rounds + 1..=least.max(result.rounds + FURTHER_ROUNDS) {
-            let table = result.table.clone();
-            let _ = progress.send(RewriteProgress::Writing {
-                table,
-                round,
-                least,
-                rows_written: result.rows_written,
-            });
-            for slice in &slices {
-                statements.write_slice(*slice, result).await?;
-            }
-            result.rounds = round;
-        }
-        Ok(())
-    }
-
-    fn note_comparison(&mut self, outcome: RewriteOutcome, window: Window) {
         let has_searched_all =
-            window == (Bound::Unbounded, Bound::Unbounded) && self.result.unnamed_hours.is_empty();
+            window == (Bound::Unbounded, Bound::Unbounded) && result.unnamed_hours.is_empty();
 
-        self.result.outcome = match outcome {
-            RewriteOutcome::Equal => outcome,
-            RewriteOutcome::Short if self.finds_nothing && has_searched_all => {
+        result.outcome = match (values, self.counts) {
+            (Values::InDoubt(doubts), _) => {
+                result.doubts = doubts.into_list();
+                if result.spans.is_empty() { RewriteOutcome::Refused } else { RewriteOutcome::Differs }
+            }
+            (Values::Short, _) => RewriteOutcome::Short,
+            (Values::Untouched, Counts::Equal) => RewriteOutcome::Equal,
+            (Values::Untouched, Counts::Differ) if is_last_pass && has_searched_all => {
                 RewriteOutcome::SuspectStoredCounts
             }
-            _ if self.finds_nothing || self.result.rounds >= MOST_ROUNDS => outcome,
-            _ => RewriteOutcome::Unfinished,
+            (Values::Untouched, Counts::Differ) if is_last_pass => RewriteOutcome::Short,
+            (Values::Untouched | Values::Cured, _) => RewriteOutcome::Unfinished,
+        };
+    }
+
+    fn note_counts(
+        &mut self,
+        observation: &Observation,
+        comparison: &Comparison,
+        table: u64,
+        is_last_pass: bool,
+    ) {
+        let ranges = BTreeSet::from_iter(ranges_of(observation, table).map(|range| range.range_id));
+        let is_short = comparison.short.iter().any(|replica| ranges.contains(&replica.range));
+        let is_equal = !ranges.is_empty() && ranges.iter().all(|range| comparison.has_found_equal(*range));
+
+        self.counts = if is_short { Counts::Differ } else { Counts::Unknown };
+        self.result.outcome = match (is_equal, is_short) {
+            (true, _) => RewriteOutcome::Equal,
+            _ if !is_last_pass => RewriteOutcome::Unfinished,
+            (_, true) => RewriteOutcome::Short,
+            (_, false) => RewriteOutcome::NotCompared,
         };
     }
 }
 
-fn describe_table(
-    observation: &Observation,
-    id: u64,
-    columns: &BTreeMap<String, Fact<Vec<ColumnRow>>>,
-    window: Window,
-) -> Result<Table, String> {
+/// By database.
+type Columns = BTreeMap<String, Fact<Vec<ColumnRow>>>;
+
+fn describe_table(observation: &Observation, id: u64, columns: &Columns) -> Result<Table, String> {
     let range = ranges_of(observation, id).next().ok_or("it no longer exists")?;
-    Table::of(range, range.database.as_ref().and_then(|name| columns.get(name)), window)
+    Table::of(range, range.database.as_ref().and_then(|name| columns.get(name)), Part::ALL.window)
 }
 
-fn judge(observation: &Observation, comparison: &Comparison, table: u64) -> RewriteOutcome {
-    let ranges = BTreeSet::from_iter(ranges_of(observation, table).map(|range| range.range_id));
-    if comparison.short.iter().any(|replica| ranges.contains(&replica.range)) {
-        RewriteOutcome::Short
-    } else if !ranges.is_empty() && ranges.iter().all(|range| comparison.has_found_equal(*range)) {
-        RewriteOutcome::Equal
-    } else {
-        RewriteOutcome::NotCompared
-    }
+fn is_dropped(observation: &Observation, id: u64, columns: &Columns) -> bool {
+    let Some(database) = ranges_of(observation, id).next().and_then(|range| range.database.as_ref()) else {
+        return true;
+    };
+    let listed = columns.get(database).and_then(Fact::known);
+    listed.is_some_and(|columns| columns.iter().all(|column| column.table_id != id))
 }

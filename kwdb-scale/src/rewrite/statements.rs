@@ -1,18 +1,24 @@
-//! Runs the statements of one table.
+//! Runs the statements of one table, each only while that is safe.
 
-use std::ops::{Bound, Range};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::comparison::rewrite::{Obstacle, Periods, Table, Window};
+use kwdb_scale_core::comparison::rewrite::{Obstacle, Source, Table, Window};
 use kwdb_scale_core::comparison::series_ranges;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::rows::RangeRow;
+use kwdb_scale_core::topology::NodeId;
 
-use super::outcome::RewrittenTable;
+use super::periods::{Periods, Span};
 use super::setting::must_be_on;
+use super::survey::{Coverage, Layout, Nodes, Sighting, Survey};
 use super::watch::Watch;
-use crate::access::session::{Read, Session, TextRows, Write};
+use crate::access::session::{Part, Read, Session, TextRow, TextRows, Write};
+
+/// A follower applies a write within this time.
+pub(super) const CATCH_UP: Duration = Duration::from_millis(500);
 
 /// A period with too many rows is searched again with the next length.
 const LENGTHS: [SignedDuration; 4] = [
@@ -25,14 +31,17 @@ const LENGTHS: [SignedDuration; 4] = [
 pub(super) struct Target {
     pub(super) id: u64,
     pub(super) table: Table,
+    /// Limits the search for hours, and the writes. The last minutes are compared in any case.
+    pub(super) window: Window,
     /// Read before the columns, so that no change of those goes unnoticed.
     pub(super) definition: TextRows,
-    pub(super) has_many_replicas: bool,
 }
 
 pub(super) enum Setback {
     Obstacle(Obstacle),
     Altered,
+    /// The statements do not show which replica they have read.
+    ReaderUnknown,
     Error(PortError),
 }
 
@@ -48,91 +57,168 @@ impl From<PortError> for Setback {
     }
 }
 
+/// A session on each member.
+pub(super) struct Sessions {
+    pub(super) main: Gateway,
+    pub(super) others: Vec<Gateway>,
+}
+
+pub(super) struct Gateway {
+    pub(super) node: NodeId,
+    pub(super) session: Box<dyn Session>,
+}
+
+impl Sessions {
+    /// Prefers a gateway that is none of the `nodes`. If a server took its gateway for the reader of all rows, a
+    /// statement that asks for the rows of those nodes would then find none.
+    fn outside(&mut self, nodes: &Nodes) -> &mut Gateway {
+        if !nodes.contains(&self.main.node) {
+            return &mut self.main;
+        }
+        self.others.iter_mut().find(|gateway| !nodes.contains(&gateway.node)).unwrap_or(&mut self.main)
+    }
+}
+
 pub(super) struct Statements<'a> {
     pub(super) watch: &'a Watch,
-    pub(super) session: &'a mut dyn Session,
+    pub(super) sessions: &'a mut Sessions,
     pub(super) target: &'a Target,
 }
 
+/// The result of one round of a copy.
+#[derive(Default)]
+pub(super) struct Written {
+    pub(super) rows: u64,
+    /// The keys of the rows that cannot be written exactly.
+    pub(super) left_out: BTreeSet<String>,
+}
+
 impl Statements<'_> {
-    pub(super) async fn find_slices(
-        &mut self,
-        window: Window,
-        result: &mut RewrittenTable,
-    ) -> Result<Vec<Window>, Setback> {
+    pub(super) fn layout(&self) -> Layout {
+        self.layout_in(&self.watch.first)
+    }
+
+    /// Only the first observation knows the node of each store.
+    fn layout_in(&self, observation: &Observation) -> Layout {
+        let node_of = |store| Some(self.watch.first.node_of_store(store)?.id);
+        let voters = |range: &RangeRow| range.replicas.iter().copied().filter_map(node_of).collect();
+        Layout(ranges_of(observation, self.target.id).map(voters).collect())
+    }
+
+    async fn read(&mut self, read: Read<'_>) -> Result<TextRows, Setback> {
+        Ok(self.watch.during(self.sessions.main.session.read(read)).await??)
+    }
+
+    /// Returns the time of the newest row before `end` that random replicas have.
+    pub(super) async fn find_newest_before(&mut self, end: Timestamp) -> Result<Option<Timestamp>, Setback> {
+        let target = self.target;
+        let rows = self.read(Read::NewestTime(&target.table, &Part::within(..end))).await?;
+        Ok(rows.into_iter().flatten().flatten().find_map(|time| time.parse().ok()))
+    }
+
+    /// Returns the slices whose counts differ between replicas, and adds the hours that have no name.
+    pub(super) async fn find_slices(&mut self, unnamed: &mut BTreeSet<String>) -> Result<Vec<Span>, Setback> {
+        // These reads miss a short replica with a chance of 0.15 %.
+        let reads = if self.layout().most_replicas() > 3 { 30 } else { 16 };
+
+        let table = self.target.table.within(self.target.window);
+
         let mut slices = Vec::new();
-        let mut too_large = vec![window];
+        let mut too_large = vec![Part::ALL];
         for length in LENGTHS {
-            for window in std::mem::take(&mut too_large) {
-                let periods = self.count_periods(window, length).await?;
-                result.unnamed_hours.extend(periods.differing_unnamed().map(str::to_owned));
-                for slice in periods.differing(length, window) {
-                    let list = if slice.is_too_large() { &mut too_large } else { &mut slices };
-                    list.push(slice.window);
+            for part in std::mem::take(&mut too_large) {
+                self.must_be_safe().await?;
+                let periods = self.count_periods(&table, &part, length, reads).await?;
+                unnamed.extend(periods.differing_unnamed().map(str::to_owned));
+
+                for slice in periods.differing(length) {
+                    if slice.is_too_large() && Some(&length) != LENGTHS.last() {
+                        too_large.push(Part::within(slice.span));
+                    } else {
+                        slices.push(slice.span);
+                    }
                 }
             }
         }
-        slices.extend(too_large);
         Ok(slices)
     }
 
-    async fn count_periods(&mut self, window: Window, length: SignedDuration) -> Result<Periods, Setback> {
-        // These reads miss a short replica with a chance of 0.15 %.
-        let reads = if self.target.has_many_replicas { 30 } else { 16 };
-        let table = self.target.table.within(window);
-        self.must_be_safe().await?;
-
-        let counting = async {
-            let mut periods = Periods::default();
-            for _ in 0..reads {
-                let rows = self.session.read(Read::CountsByPeriod(&table, length)).await?;
-                add_read(&mut periods, &rows).ok_or_else(malformed)?;
-            }
-            Ok(periods)
-        };
-        self.watch.during(counting).await?
+    pub(super) async fn split_into_slices(&mut self, span: &Span) -> Result<Vec<Span>, Setback> {
+        let target = self.target;
+        let periods = self
+            .count_periods(&target.table, &Part::within(span.clone()), SignedDuration::from_secs(1), 1)
+            .await?;
+        Ok(periods.split(span))
     }
 
-    pub(super) async fn write_slice(
+    async fn count_periods(
         &mut self,
-        window: Window,
-        result: &mut RewrittenTable,
-    ) -> Result<(), Setback> {
-        // The future may be dropped while a statement writes, so the span is listed first.
-        let spans_before = result.spans.clone();
-        let rows_before = result.rows_written;
-        result.add_span(span_of(window));
-
-        self.write_missing_rows(window, result).await?;
-        if result.rows_written == rows_before {
-            result.spans = spans_before;
+        table: &Table,
+        part: &Part,
+        length: SignedDuration,
+        reads: usize,
+    ) -> Result<Periods, Setback> {
+        let mut periods = Periods::default();
+        for _ in 0..reads {
+            let rows = self.read(Read::CountsByPeriod(table, part, length)).await?;
+            periods.add_read(&rows).ok_or_else(malformed)?;
         }
-        Ok(())
+        Ok(periods)
     }
 
-    async fn write_missing_rows(
+    /// Repeats a query until it has read every replica. Its readers are believed only if one is not the gateway.
+    pub(super) async fn survey<K: Ord, V: PartialEq>(
         &mut self,
-        window: Window,
-        result: &mut RewrittenTable,
-    ) -> Result<(), Setback> {
-        let table = self.target.table.within(window);
-        result.rows_written += self.write(Write::MissingRows(&table)).await??;
+        read: Read<'_>,
+        parse: fn(TextRow) -> Option<Sighting<K, V>>,
+    ) -> Result<Survey<K, V>, Setback> {
+        // The gateway may be the only node with rows, so another one gets a try.
+        let mut tried = Nodes::new();
+        for _ in 0..2 {
+            let mut survey = Survey::new(self.must_be_safe().await?);
+            let Gateway { node, session } = self.sessions.outside(&tried);
 
-        for row in self.watch.during(self.session.read(Read::SpecialRows(&table))).await?? {
+            while survey.coverage() == Coverage::NeedsMoreReads {
+                let mut rows = self.watch.during(session.read(read)).await??;
+                // KWDB lists a device that has no rows, with NULL as the time of its oldest.
+                rows.retain(|row| row.last() != Some(&None));
+                survey.add_read(rows.into_iter().map(parse).collect::<Option<_>>().ok_or_else(malformed)?);
+            }
+            let is_credible = survey.readers.is_empty() || survey.has_other_reader_than(*node);
+            if is_credible && survey.coverage() == Coverage::Enough {
+                return Ok(survey);
+            }
+            tried.insert(*node);
+        }
+        Err(Setback::ReaderUnknown)
+    }
+
+    /// Copies the rows of each range in which it happens to read the `source`, and a replica that lacks them.
+    pub(super) async fn write_round(
+        &mut self,
+        part: &Part,
+        source: &Source,
+        written: &mut Written,
+    ) -> Result<(), Setback> {
+        let table = &self.target.table.within(self.target.window);
+        written.rows += self.write(Write::MissingRows(table, part, source), source).await??;
+
+        let session = &mut self.sessions.outside(&source.nodes).session;
+        for row in self.watch.during(session.read(Read::SpecialRows(table, part, source))).await?? {
             let [Some(key), insert] = row.as_slice() else { return Err(malformed().into()) };
             let Some(insert) = insert else {
-                result.left_out.insert(key.clone());
+                written.left_out.insert(key.clone());
                 continue;
             };
 
-            match self.write(Write::SpecialRow(insert)).await? {
+            match self.write(Write::SpecialRow(insert), source).await? {
                 Ok(rows) => {
-                    result.rows_written += rows;
-                    result.left_out.remove(key);
+                    written.rows += rows;
+                    written.left_out.remove(key);
                 }
                 Err(error) if error.kind().is_transient() => return Err(error.into()),
                 Err(_) => {
-                    result.left_out.insert(key.clone());
+                    written.left_out.insert(key.clone());
                 }
             }
         }
@@ -140,60 +226,30 @@ impl Statements<'_> {
     }
 
     /// The inner error is that of the insert itself.
-    async fn write(&mut self, write: Write<'_>) -> Result<Result<u64, PortError>, Setback> {
+    async fn write(&mut self, write: Write<'_>, source: &Source) -> Result<Result<u64, PortError>, Setback> {
         self.must_be_safe().await?;
-        Ok(self.watch.during(self.session.write(write)).await?)
+        let session = &mut self.sessions.outside(&source.nodes).session;
+        Ok(self.watch.during(session.write(write)).await?)
     }
 
-    async fn must_be_safe(&mut self) -> Result<(), Setback> {
-        let Target { id, table, definition, .. } = self.target;
+    async fn must_be_safe(&mut self) -> Result<Layout, Setback> {
+        let Target { id, definition, .. } = self.target;
         let now = self.watch.look().await?;
         must_be_on(&now)?;
 
         // The definition lacks the name of the database.
-        let has_name =
-            |range: &RangeRow| range.database.as_deref().zip(range.table.as_deref()) == Some(table.names());
-        let current = self.watch.during(self.session.read(Read::Definition(*id))).await??;
-        if current != *definition || !ranges_of(&now, *id).any(has_name) {
+        let name_in = |observation| ranges_of(observation, *id).next().map(RangeRow::label);
+        if self.read(Read::Definition(*id)).await? != *definition
+            || name_in(&now) != name_in(&self.watch.first)
+        {
             return Err(Setback::Altered);
         }
-        Ok(())
+        Ok(self.layout_in(&now))
     }
 }
 
 pub(super) fn ranges_of(observation: &Observation, table: u64) -> impl Iterator<Item = &RangeRow> {
     series_ranges(observation).filter(move |range| range.table_id == Some(table))
-}
-
-fn span_of((start, end): Window) -> Range<Timestamp> {
-    let just_after = |at: Timestamp| at.saturating_add(SignedDuration::from_nanos(1)).unwrap_or(at);
-    let start = match start {
-        Bound::Included(at) => at,
-        Bound::Excluded(at) => just_after(at),
-        Bound::Unbounded => Timestamp::MIN,
-    };
-    let end = match end {
-        Bound::Included(at) => just_after(at),
-        Bound::Excluded(at) => at,
-        Bound::Unbounded => Timestamp::MAX,
-    };
-    start..end
-}
-
-fn add_read(periods: &mut Periods, rows: &TextRows) -> Option<()> {
-    let mut counts = Vec::new();
-    for row in rows {
-        let [Some(start), Some(count)] = row.as_slice() else { return None };
-        let count = count.parse().ok()?;
-
-        // The unset time of Go and .NET can lie before the year 1 in UTC. KWDB then prints it with `BC`.
-        match start.parse() {
-            Ok(start) => counts.push((start, count)),
-            Err(_) => periods.add_unnamed(start, count),
-        }
-    }
-    periods.add_read(counts);
-    Some(())
 }
 
 fn malformed() -> PortError {

@@ -1,5 +1,8 @@
 //! Rewrites on a simulated cluster, whose session and settings fail or hang at a chosen call.
 
+mod replicas;
+mod values;
+
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -11,7 +14,7 @@ use kwdb_scale_core::topology::{Address, NodeId, StartMode};
 use tokio::sync::Notify;
 
 use super::*;
-use crate::access::session::{Read, TextRows, Write};
+use crate::access::session::{Part, Read, Session, TextRows, Write};
 use crate::sim::{Config, SimHost, TableSpec, World};
 use crate::{Change, ClusterBuilder};
 
@@ -21,15 +24,17 @@ enum Call {
     Reset,
     Definition,
     Count,
+    Survey,
     Insert,
     SelectSpecial,
     InsertSpecial,
 }
 
-const CALLS: [Call; 7] = [
+const CALLS: [Call; 8] = [
     Call::Definition,
     Call::Set,
     Call::Count,
+    Call::Survey,
     Call::Insert,
     Call::SelectSpecial,
     Call::InsertSpecial,
@@ -49,12 +54,14 @@ enum Fault {
 struct Script {
     fault: Option<(Call, Fault)>,
     is_altered: bool,
+    has_equal_values: bool,
     broken_table: Option<&'static str>,
     special_rows: TextRows,
     /// Answers the counts, from the length of a period in seconds and the number of the read.
     counts: Option<fn(i64, usize) -> TextRows>,
     reads: usize,
     inserts: Vec<String>,
+    surveyed: Vec<Part>,
 }
 
 #[derive(Clone, Debug)]
@@ -129,9 +136,13 @@ impl Plant {
     }
 
     async fn rewrite(&self, cluster: &Cluster, seen: &RowStatus) -> Result<Rewritten, Error> {
-        let (watch, session) = cluster.prepare_rewrite(seen).await?;
-        let session = Box::new(Scripted(self.clone(), session));
-        cluster.rewrite_in_task(seen.seen.clone(), watch, session, &mut |_| {}).await
+        let order = cluster.prepare_rewrite(seen).await?;
+        let script =
+            |Gateway { node, session }| Gateway { node, session: Box::new(Scripted(self.clone(), session)) };
+        let Sessions { main, others } = order.sessions;
+
+        let sessions = Sessions { main: script(main), others: others.into_iter().map(script).collect() };
+        cluster.rewrite_in_task(Order { sessions, ..order }, &mut |_| {}).await
     }
 
     async fn compare_and_rewrite(&self) -> Rewritten {
@@ -181,30 +192,40 @@ impl Session for Scripted {
                 plant.reach(Call::Definition).await?;
                 Ok(vec![vec![Some(plant.script().is_altered.to_string())]])
             }
-            Read::SpecialRows(_) => {
+            Read::SpecialRows(..) => {
                 plant.reach(Call::SelectSpecial).await?;
                 Ok(std::mem::take(&mut plant.script().special_rows))
             }
-            Read::CountsByPeriod(_, length) => {
+            Read::Digests(_, part, _) => {
+                plant.reach(Call::Survey).await?;
+                plant.script().surveyed.push(part.clone());
+                if plant.script().has_equal_values {
+                    return Ok(Vec::new());
+                }
+                inner.read(read).await
+            }
+            Read::CountsByPeriod(_, _, length) => {
                 plant.reach(Call::Count).await?;
                 plant.script().reads += 1;
                 let Some(counts) = plant.script().counts else { return inner.read(read).await };
                 Ok(counts(length.as_secs(), plant.script().reads))
             }
+            _ => inner.read(read).await,
         }
     }
 
     async fn write(&mut self, write: Write<'_>) -> Result<u64, PortError> {
         let Self(plant, inner) = self;
-        let Write::MissingRows(table) = write else {
+        let Write::MissingRows(table, _, source) = write else {
             return plant.reach(Call::InsertSpecial).await.map(|()| 1);
         };
         let is_rejected = matches!(plant.script().fault, Some((Call::Insert, Fault::Fails)));
-        if is_rejected || plant.script().broken_table == Some(table.names().1) {
+        let sql = table.insert_missing_rows(source);
+        if is_rejected || plant.script().broken_table.is_some_and(|name| sql.contains(name)) {
             return Err(failure());
         }
 
-        plant.script().inserts.push(table.insert_missing_rows());
+        plant.script().inserts.push(sql);
         let written = inner.write(write).await;
         plant.reach(Call::Insert).await.and(written)
     }
@@ -212,6 +233,10 @@ impl Session for Scripted {
 
 fn outcomes(rewritten: &Rewritten) -> Vec<RewriteOutcome> {
     rewritten.tables.iter().map(|table| table.outcome.clone()).collect()
+}
+
+fn at(time: &str) -> jiff::Timestamp {
+    format!("2026-01-01T{time}:00Z").parse().unwrap()
 }
 
 fn check_of(result: Result<Rewritten, Error>) -> String {
@@ -229,7 +254,7 @@ async fn only_the_seen_tables_are_written_and_only_while_they_differ() {
     let second = cluster.rewrite_rows(&seen, |_| {}).await.unwrap();
 
     assert!(first.is_complete() && second.is_complete(), "{first}\n{second}");
-    assert!(first.tables.iter().all(|table| (table.rounds, table.rows_written) == (32, 2000)), "{first}");
+    assert!(first.tables.iter().all(|table| table.rows_written == 2000), "{first}");
     assert!(second.tables.iter().all(|table| table.rounds == 0), "{second}");
     assert_eq!(Vec::from_iter(plant.compare().await.1.tables_to_rewrite()), ["plant.unseen"]);
     assert_eq!(cluster.history().await.unwrap().operations().count(), 0);
@@ -399,12 +424,15 @@ async fn altered_table_gets_no_further_write() {
 #[tokio::test(start_paused = true)]
 async fn failing_table_does_not_stop_the_next_and_rows_left_out_are_named() {
     let plant = Plant::new();
-    plant.script().broken_table = Some("a");
+    plant.script().broken_table = Some(r#"public."a""#);
     plant.script().special_rows = vec![row([Some("with -Inf"), None]), row([Some("with NaN"), Some("NaN")])];
 
     let rewritten = plant.compare_and_rewrite().await;
 
-    assert!(matches!(outcomes(&rewritten)[..], [RewriteOutcome::Failed(_), RewriteOutcome::Equal]));
+    assert!(
+        matches!(outcomes(&rewritten)[..], [RewriteOutcome::Failed(_), RewriteOutcome::Equal]),
+        "{rewritten}"
+    );
     assert_eq!(Vec::from_iter(&rewritten.tables[1].left_out), ["with -Inf"]);
     assert_eq!(rewritten.tables[1].rows_written, 2001);
 }
@@ -416,15 +444,17 @@ async fn rounds_end_although_a_replica_stays_short() {
     let rewritten = plant.compare_and_rewrite().await;
 
     assert_eq!(outcomes(&rewritten), vec![RewriteOutcome::Short; 2]);
-    assert_eq!(rewritten.tables[0].rounds, 80);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stored_counts_are_suspected_if_no_hour_differs() {
     let plant = Plant::new();
     plant.script().counts = Some(|_, _| vec![row([Some("2026-01-01 00:00:00+00:00"), Some("5")])]);
+    plant.script().has_equal_values = true;
 
-    assert_eq!(outcomes(&plant.compare_and_rewrite().await), vec![RewriteOutcome::SuspectStoredCounts; 2]);
+    let rewritten = plant.compare_and_rewrite().await;
+
+    assert_eq!(outcomes(&rewritten), vec![RewriteOutcome::SuspectStoredCounts; 2]);
     assert!(plant.script().inserts.is_empty());
 }
 
@@ -437,7 +467,8 @@ async fn hour_with_millions_of_rows_is_narrowed_to_its_minutes() {
     });
 
     assert!(plant.compare_and_rewrite().await.is_complete());
-    assert!(plant.script().inserts.iter().all(|sql| sql.contains("00:17:00") && sql.contains("00:18:00")));
+    let minute = Part::within(at("00:17")..at("00:18"));
+    assert_eq!(plant.script().surveyed[0].window, minute.window);
 }
 
 fn hours_that_vary(_: i64, read: usize) -> TextRows {
@@ -454,23 +485,47 @@ fn hours_that_vary(_: i64, read: usize) -> TextRows {
 }
 
 #[tokio::test(start_paused = true)]
-async fn result_lists_the_spans_that_have_got_rows_or_may_have() {
-    let at = |hour| format!("2026-01-01T{hour}:00:00Z").parse::<jiff::Timestamp>().unwrap();
-
-    // Each statement restores one of the two simulated ranges, so the one for 08:00 writes nothing.
-    for (plant, spans) in [
-        (Plant::new(), &[at("03")..at("05"), at("06")..at("07")][..]),
-        (Plant::with_fault(Call::Insert, Fault::Fails), std::slice::from_ref(&(at("03")..at("05")))),
-    ] {
-        plant.script().counts = Some(hours_that_vary);
-
+async fn result_lists_the_rows_that_were_written_or_may_have_been() {
+    for plant in [Plant::new(), Plant::with_fault(Call::Insert, Fault::Fails)] {
         let rewritten = plant.compare_and_rewrite().await;
 
-        assert_eq!(rewritten.tables[0].spans, spans, "{rewritten}");
-        assert!(rewritten.to_string().contains("from 2026-01-01 03:00:00 until 2026-01-01 05:00:00 UTC"));
-        let json = serde_json::to_value(&rewritten.tables[0]).unwrap();
-        assert_eq!(json["spans"][0]["end"], "2026-01-01T05:00:00Z");
+        let table = &rewritten.tables[0];
+        assert_eq!((table.spans.len(), table.devices.len()), (1, 2), "{rewritten}");
+        assert!(
+            rewritten
+                .to_string()
+                .contains("from 2026-01-01 00:00:00 until 2026-01-01 00:00:00.000000001 UTC")
+        );
+        assert_eq!(serde_json::to_value(table).unwrap()["spans"][0]["start"], "2026-01-01T00:00:00Z");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_goes_on_to_the_next_table_and_names_the_option_that_cures_it() {
+    let plant = Plant::new();
+    let (cluster, seen) = plant.compare().await;
+
+    let refused = plant.rewrite(&cluster, &seen.clone().cut_at(jiff::Timestamp::UNIX_EPOCH)).await.unwrap();
+    assert_eq!(outcomes(&refused), vec![RewriteOutcome::Refused; 2]);
+    assert!(
+        refused.to_string().contains("rewrite-rows --trust") && plant.script().inserts.is_empty(),
+        "{refused}"
+    );
+
+    assert_eq!(check_of(plant.rewrite(&cluster, &seen.clone().trust(["9"])).await), "rewrite-trust");
+    let trusting = seen.cut_at(jiff::Timestamp::UNIX_EPOCH).trust(["n1"]);
+    assert!(plant.rewrite(&cluster, &trusting).await.unwrap().is_complete());
+}
+
+#[tokio::test(start_paused = true)]
+async fn equal_replicas_are_compared_with_balancing_on() {
+    let plant = Plant::new();
+    assert!(plant.compare_and_rewrite().await.is_complete());
+    plant.world.cluster().reset_setting(TS_REBALANCE).unwrap();
+
+    let rewritten = plant.compare_and_rewrite().await;
+
+    assert!(rewritten.is_complete() && rewritten.tables[0].compared[0].contains(&at("00:00")), "{rewritten}");
 }
 
 const BEFORE_THE_YEAR_1: Option<&str> = Some("0001-12-31 15:00:00+00:00 BC");
@@ -491,6 +546,7 @@ async fn hour_before_the_year_1_keeps_no_other_from_being_cured() {
 async fn hour_before_the_year_1_is_reported_if_it_differs() {
     let plant = Plant::new();
     plant.script().counts = Some(|_, read| vec![row([BEFORE_THE_YEAR_1, Some("1")]); read % 2]);
+    plant.script().has_equal_values = true;
 
     let rewritten = plant.compare_and_rewrite().await;
 
@@ -499,7 +555,7 @@ async fn hour_before_the_year_1_is_reported_if_it_differs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn setting_of_a_killed_rewrite_is_named_even_if_no_replica_is_short() {
+async fn setting_of_a_killed_rewrite_is_named_and_reset_although_no_replica_is_short() {
     for (value, is_named) in [("0.000001", true), ("500", false)] {
         let plant = Plant::new();
         let (cluster, earlier) = plant.compare().await;
@@ -508,10 +564,7 @@ async fn setting_of_a_killed_rewrite_is_named_even_if_no_replica_is_short() {
 
         let (cluster, seen) = plant.compare().await;
         assert_eq!(seen.warnings.iter().any(|finding| finding.to_string().contains("RESET")), is_named);
-        for seen in [&earlier, &seen] {
-            let rewritten = plant.rewrite(&cluster, seen).await.unwrap();
-            assert_eq!((rewritten.unrestored.is_some(), rewritten.is_complete()), (is_named, !is_named));
-        }
-        assert!(plant.stored_setting().is_some());
+        assert!(plant.rewrite(&cluster, &seen).await.unwrap().is_complete());
+        assert_eq!(plant.stored_setting().is_none(), is_named);
     }
 }

@@ -1,8 +1,11 @@
 //! Tests that a rewrite may go on.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kwdb_scale_core::comparison::rewrite::{Obstacle, find_obstacle, queries_for_obstacles};
+use kwdb_scale_core::comparison::rewrite::{
+    Obstacle, find_obstacle_to_reads, find_obstacle_to_writes, queries_for_obstacles,
+};
 use kwdb_scale_core::execute::survey;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::Ports;
@@ -15,11 +18,22 @@ pub(super) struct Watch {
     pub(super) cluster: Cluster,
     pub(super) ports: Ports,
     pub(super) first: Observation,
+    /// Until then, replicas may be compared with balancing on.
+    is_writing: AtomicBool,
 }
 
 impl Watch {
     pub(super) fn new(cluster: &Cluster, first: Observation) -> Self {
-        Self { cluster: cluster.clone(), ports: cluster.ports_of(&first), first }
+        Self {
+            cluster: cluster.clone(),
+            ports: cluster.ports_of(&first),
+            first,
+            is_writing: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn begin_writing(&self) {
+        self.is_writing.store(true, Ordering::Relaxed);
     }
 
     /// Returns the ranges and the settings as they are now.
@@ -48,7 +62,12 @@ impl Watch {
             let now =
                 survey(&*self.ports.facts, &self.first.gateway, queries_for_obstacles().collect()).await;
             let now = now.map_err(|error| Obstacle::unreadable(&error.chain()))?;
-            find_obstacle(&self.first, &now).map_or(Ok(now), Err)
+
+            let mut obstacle = find_obstacle_to_reads(&self.first, &now);
+            if obstacle.is_none() && self.is_writing.load(Ordering::Relaxed) {
+                obstacle = find_obstacle_to_writes(&now);
+            }
+            obstacle.map_or(Ok(now), Err)
         };
         tokio::time::timeout(deadline, looking)
             .await

@@ -29,7 +29,8 @@
 //! 18. An ending lists our marks and settings, and only a forced one leaves ranges without the guard
 //!     (`endings.rs`).
 //! 19. After all nodes have stopped, the report starts each member, and no node that was given up (`outage.rs`).
-//! 20. A rewrite restores its setting, and calls no table equal while a replica is short (`rewrites.rs`).
+//! 20. A rewrite restores its setting, calls no table equal while a replica is short, and copies old rows only on
+//!     trust (`rewrites.rs`).
 //! 21. Unless that risk was accepted, no operation but a repair succeeds beside a short replica that it could have
 //!     counted, or takes the last complete replica of a range (`copies.rs`).
 //!

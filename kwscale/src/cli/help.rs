@@ -25,6 +25,7 @@ const EXAMPLES: &[&str] = &[
     "history 1",
     "recommission n4",
     "rewrite-rows",
+    "rewrite-rows --trust n1,n2",
     "rewrite-rows --from 2027-01-02T03:00Z --yes",
     "show plan.json",
     "ok-to-stop n2 --wait 10m --require-proof",

@@ -83,11 +83,11 @@ pub(crate) enum Command {
         /// short, and with 3 if some were not compared.
         #[arg(long)]
         rows: bool,
-        /// Let the printed statements rewrite only the rows from this time on, such as '2027-01-02 03:00'. It
-        /// is local time, unless it ends in Z or an offset.
+        /// Let the recounts that --verbose prints cover only the rows from this time on, such as '2027-01-02 03:00'.
+        /// It is local time, unless it ends in Z or an offset.
         #[arg(long, value_name = "TIME", value_parser = crate::when::moment, requires = "rows")]
         from: Option<Timestamp>,
-        /// Let them rewrite only the rows before this time.
+        /// Let them cover only the rows before this time.
         #[arg(long, value_name = "TIME", value_parser = crate::when::moment, requires = "rows")]
         to: Option<Timestamp>,
         /// The directory of journals. The default is kwscale-journal beside cluster.toml.
@@ -96,12 +96,19 @@ pub(crate) enum Command {
     },
     /// Restore the time-series rows that replicas lack after a power cut.
     ///
-    /// It shows the tables and the risks, and asks. Exits with 0 if all replicas are equal afterwards, with 5 if
-    /// one may still be short, and with 3 if it is refused or some were not compared.
+    /// It shows the tables and the risks, and asks. It compares values, and writes only what looks like a lost insert.
+    /// Exits with 0 if all replicas are equal afterwards, with 5 if a difference needs a person, and with 3 if it
+    /// cannot begin or some were not compared.
     RewriteRows {
         /// Do not ask.
         #[arg(short, long)]
         yes: bool,
+        /// Copy the rows and values of these nodes, and of no other, also where they do not look like lost inserts.
+        #[arg(long, value_name = "NODES", value_delimiter = ',')]
+        trust: Vec<String>,
+        /// The time of the power cut, if the last start of the members does not show it.
+        #[arg(long, value_name = "TIME", value_parser = crate::when::moment)]
+        cut: Option<Timestamp>,
         /// Write only the rows from this time on, such as '2027-01-02 03:00'. It is this machine's time, unless it
         /// ends in Z, an offset, or a zone in brackets.
         #[arg(long, value_name = "TIME", value_parser = crate::when::moment)]

@@ -4,7 +4,9 @@ use std::mem::discriminant;
 use std::ops::Bound;
 use std::time::Instant;
 
+use jiff::Timestamp;
 use kwdb_scale::{Cluster, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable, RowStatus};
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::TS_REBALANCE;
 use serde_json::json;
 
@@ -16,29 +18,41 @@ use crate::screen::cluster_name;
 use crate::signals::StopSignals;
 use crate::terminal::Ui;
 
-pub(crate) async fn rewrite_rows(
-    ui: &Ui,
-    global: &Global,
-    window: Window,
-    yes: bool,
-) -> Result<Exit, Failure> {
+pub(crate) struct Request {
+    pub(crate) window: Window,
+    pub(crate) trusted: Vec<String>,
+    pub(crate) cut: Option<Timestamp>,
+    pub(crate) yes: bool,
+}
+
+pub(crate) async fn rewrite_rows(ui: &Ui, global: &Global, request: Request) -> Result<Exit, Failure> {
+    let Request { window, trusted, cut, yes } = request;
+    if let Some(cut) = cut.filter(|cut| *cut > Timestamp::now()) {
+        return Err(Failure::usage(format!(
+            "--cut: {cut} lies in the future; give the time of the power cut"
+        )));
+    }
+
     let cluster = open_with(global, None).await?;
     // The comparison can take hours, so say first what would keep it from leading to a rewrite.
-    if cluster.observe().await?.setting(TS_REBALANCE).known() == Some(&Some("true")) {
+    if is_balancing_on(&cluster.observe().await?) {
         ui.say(format_args!(
             "if a replica turns out to be short, a rewrite needs: SET CLUSTER SETTING {TS_REBALANCE} = false;"
         ));
     }
     if !yes && !ui.can_ask {
-        ui.say("there is no terminal to ask on, so this only compares; pass --yes to write rows");
+        ui.say("there is no terminal to ask on, so this only compares counts; pass --yes to compare values and write rows");
     }
 
-    let seen = rows::compare(ui, &cluster, window).await?;
+    let mut seen = rows::compare(ui, &cluster, window).await?.trust(trusted.iter().map(String::as_str));
+    if let Some(cut) = cut {
+        seen = seen.cut_at(cut);
+    }
     ui.say(&seen.comparison);
     for warning in &seen.warnings {
         ui.say(warning);
     }
-    if seen.tables_to_rewrite().next().is_none() {
+    if !seen.has_values_to_compare() {
         // An operation may have left balancing off until such a comparison.
         let may_change = (yes || ui.can_ask)
             && seen.comparison.doubted_ranges().is_empty()
@@ -56,8 +70,11 @@ pub(crate) async fn rewrite_rows(
     }
 
     cluster.may_rewrite_rows(&seen).await?;
-    show_tables_and_risks(ui, &seen);
-    let question = format!("Rewrite the rows of these tables in {}?", cluster_name(Some(cluster.label())));
+    show_tables_and_risks(ui, &seen, &trusted);
+    let question = format!(
+        "Compare the values, and rewrite the missing rows, in {}?",
+        cluster_name(Some(cluster.label()))
+    );
     if !yes && !ui.confirm(&question)? {
         return Err(Failure::other("not confirmed: nothing was done"));
     }
@@ -71,20 +88,30 @@ pub(crate) async fn rewrite_rows(
     print(ui, &seen, &rewritten)?;
 
     let exit = exit_of(&seen, &rewritten);
-    if exit == Exit::Done && rewritten.has_restored_balancing {
-        ui.say("next: send the last minutes before the cut again from their source");
-    } else if exit == Exit::Done {
-        ui.say(format_args!(
-            "next: send the last minutes before the cut again from their source, and switch balancing on:\n  \
-             SET CLUSTER SETTING {TS_REBALANCE} = true;"
-        ));
+    if exit == Exit::Done {
+        say_next_steps(ui, &cluster).await;
     } else if rewritten.is_complete() {
         ui.say("not all other ranges could be compared, so run status --rows");
     }
     Ok(exit)
 }
 
-fn show_tables_and_risks(ui: &Ui, seen: &RowStatus) {
+async fn say_next_steps(ui: &Ui, cluster: &Cluster) {
+    ui.say("next: after a power cut, send its last minutes again from their source");
+
+    // An unfinished operation restores balancing itself.
+    if cluster.unfinished().await.is_ok_and(|unfinished| !unfinished.is_empty()) {
+        ui.say("next: continue the unfinished operation: kwscale resume");
+    } else if !cluster.observe().await.is_ok_and(|observation| is_balancing_on(&observation)) {
+        ui.say(format_args!("next: switch balancing on:\n  SET CLUSTER SETTING {TS_REBALANCE} = true;"));
+    }
+}
+
+fn is_balancing_on(observation: &Observation) -> bool {
+    observation.setting(TS_REBALANCE).known() == Some(&Some("true"))
+}
+
+fn show_tables_and_risks(ui: &Ui, seen: &RowStatus, trusted: &[String]) {
     for table in seen.tables_to_rewrite() {
         let differing = seen.comparison.short.iter().chain(&seen.comparison.suspected);
         let replicas = Vec::from_iter(differing.filter(|replica| replica.table == table));
@@ -92,6 +119,14 @@ fn show_tables_and_risks(ui: &Ui, seen: &RowStatus) {
         let may_expire = replicas.iter().any(|replica| replica.has_retention);
         let caveat = if may_expire { "; it has a retention, so those may be expired rows" } else { "" };
         ui.say(format_args!("  {table}: its replicas lack {missing} rows in the whole table{caveat}"));
+    }
+
+    ui.say("The values of the last minutes before the cut are compared in every table.");
+    if !trusted.is_empty() {
+        ui.say(format_args!(
+            "Wherever replicas differ, the rows and values of {} are copied.",
+            trusted.join(", ")
+        ));
     }
     ui.say(Rewritten::RISKS);
 }

@@ -1,6 +1,5 @@
 //! `status --rows`: compares the rows of all time-series replicas.
 
-use std::io::IsTerminal as _;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
@@ -60,11 +59,10 @@ pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
         ui.show(names.add_host_names(&finding.to_string()));
     }
     // A statement must not be wrapped, and a table can be called `node 2`.
-    match &rows.rewrite {
-        Some(rewrite) if ui.verbose => ui.print(format_args!("\n{rewrite:#}")),
-        // They lack the safeguards of `rewrite-rows`, so a person should not paste them. Scripts read them from a pipe.
-        Some(rewrite) if !std::io::stdout().is_terminal() => ui.print(format_args!("\n{rewrite}")),
-        _ => {}
+    if ui.verbose {
+        for statement in &rows.recounts {
+            ui.print(format_args!("-- recount: {statement}"));
+        }
     }
 }
 

@@ -193,7 +193,7 @@ pub(crate) fn advise_rewrite(obs: &Observation) -> Option<String> {
     }
 
     let mut advice = format!(
-        "rewrite the rows, which gives every replica each row that any has, and keep {TS_REBALANCE} false until \
+        "rewrite the rows, which copies them from the replicas that have them, and keep {TS_REBALANCE} false until \
          then: kwscale rewrite-rows does that"
     );
     if may_cache_ranges(obs) {

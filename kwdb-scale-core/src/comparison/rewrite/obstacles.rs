@@ -1,6 +1,6 @@
 //! The states of a cluster in which no row may be written again.
 
-use super::{NoRewrite, may_cache_ranges};
+use super::{NoRewrite, can_overwrite_rows, can_read_any_replica, may_cache_ranges};
 use crate::comparison::{CRASH_CHECK, Comparison, series_ranges};
 use crate::fact::Fact;
 use crate::observation::{Observation, full_survey};
@@ -25,66 +25,71 @@ impl Obstacle {
         }
     }
 
+    fn unsupported(why: NoRewrite) -> Self {
+        let cure = "see \"Cure short replicas\" in docs/power-cuts.md".to_owned();
+        Self { check: "rewrite-supported", message: why.to_string(), cure }
+    }
+
     pub fn of_crash(comparison: &Comparison) -> Option<Self> {
         let crash = comparison.crashes.first()?;
         Some(Self { check: CRASH_CHECK, message: crash.describe(), cure: crash.cure() })
     }
 }
 
-/// Returns what [`find_obstacle`] needs of the present. It is read before each write, so it omits the stores.
+/// Returns the queries that show obstacles. They run before each write, so they omit the stores.
 pub fn queries_for_obstacles() -> impl Iterator<Item = Query> {
     let is_needed =
         |query: &Query| matches!(query, Query::Liveness | Query::Nodes | Query::Ranges | Query::Settings(_));
     full_survey().into_iter().filter(is_needed)
 }
 
-/// `first` is a whole observation from the start of the rewrite.
-pub fn find_obstacle(first: &Observation, now: &Observation) -> Option<Obstacle> {
-    let obstacle = |check, message: &str, cure: &str| {
-        Some(Obstacle { check, message: message.to_owned(), cure: cure.to_owned() })
-    };
-
+/// Returns what keeps the replicas from being compared. `first` is a whole observation from the start of the rewrite.
+pub fn find_obstacle_to_reads(first: &Observation, now: &Observation) -> Option<Obstacle> {
     if let Some(why) =
         now.ranges.why_unknown().or(now.settings.why_unknown()).or(now.membership.why_unknown())
     {
         return Some(Obstacle::unreadable(why));
     }
-    if let Some(why) = NoRewrite::find(first).or(NoRewrite::find(now)) {
-        return obstacle(
-            "rewrite-supported",
-            &why.to_string(),
-            "see \"Cure short replicas\" in docs/power-cuts.md",
-        );
+    if !can_read_any_replica(first) {
+        return Some(Obstacle::unsupported(NoRewrite::OldRelease));
     }
     if may_cache_ranges(now) {
-        let cure = format!("SET CLUSTER SETTING {RANGE_CACHE} = false;");
-        return obstacle(
-            "rewrite-range-cache",
-            "with the cache of ranges, a rewrite would crash nodes",
-            &cure,
-        );
-    }
-    if now.setting(TS_REBALANCE) != Fact::Known(Some("false")) {
-        let cure = format!("SET CLUSTER SETTING {TS_REBALANCE} = false;");
-        return obstacle(
-            "rewrite-balancing",
-            "time-series balancing is on, and no replica may move during a rewrite",
-            &cure,
-        );
+        return Some(Obstacle {
+            check: "rewrite-range-cache",
+            message: "with the cache of ranges, a rewrite would crash nodes".to_owned(),
+            cure: format!("SET CLUSTER SETTING {RANGE_CACHE} = false;"),
+        });
     }
     if let Some(node) = find_absent_member(first, now) {
-        let message = format!("{node} is not up, and may have rows that the others lack");
-        return obstacle("rewrite-members", &message, "follow the advice of status, and try again");
+        return Some(Obstacle {
+            check: "rewrite-members",
+            message: format!("{node} is not up, and may have rows that the others lack"),
+            cure: "follow the advice of status, and try again".to_owned(),
+        });
     }
 
-    // A scan can read a learner, which is empty, and so write its whole range again.
+    // A scan can read a learner, which is empty.
     let moving = series_ranges(now).find(|range| !range.learners.is_empty())?;
-    let message = format!("a replica of {} ({}) is being copied", moving.range_id, moving.label());
-    obstacle(
-        "rewrite-moves",
-        &message,
-        "try again when no replica moves; pause an operation whose nodes are marked",
-    )
+    Some(Obstacle {
+        check: "rewrite-moves",
+        message: format!("a replica of {} ({}) is being copied", moving.range_id, moving.label()),
+        cure: "try again when no replica moves; pause an operation whose nodes are marked".to_owned(),
+    })
+}
+
+/// Returns what keeps rows from being written, besides an obstacle to reads.
+pub fn find_obstacle_to_writes(now: &Observation) -> Option<Obstacle> {
+    if !can_overwrite_rows(now) {
+        return Some(Obstacle::unsupported(NoRewrite::KeepsDuplicates));
+    }
+    if now.setting(TS_REBALANCE) == Fact::Known(Some("false")) {
+        return None;
+    }
+    Some(Obstacle {
+        check: "rewrite-balancing",
+        message: "time-series balancing is on, and no replica may move during a rewrite".to_owned(),
+        cure: format!("SET CLUSTER SETTING {TS_REBALANCE} = false;"),
+    })
 }
 
 fn find_absent_member(first: &Observation, now: &Observation) -> Option<NodeId> {

@@ -1,9 +1,10 @@
-//! The SQL that cures one table.
+//! The SQL that compares and cures one table.
 //!
 //! Every statement names its columns. After `ADD COLUMN`, `SELECT *` and an `INSERT` without names order them
 //! differently (optbuilder/project.go, insert.go).
 
-use std::ops::Bound;
+use std::collections::BTreeSet;
+use std::ops::{Bound, RangeBounds};
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -12,27 +13,40 @@ use crate::fact::Fact;
 use crate::host_facts::text;
 use crate::rows::{ColumnRow, RangeRow, identifier};
 use crate::statement::{NO_LIMIT, literal};
+use crate::topology::NodeId;
 
 /// The floats that `INSERT … SELECT` turns into 0 (tree/datum.go), as the SQL layer and the time-series engine
 /// each spell them.
 const SPECIAL_FLOATS: &str = "('NaN', '+Inf', '-Inf', '-0', 'nan', '-nan', 'inf', '-inf')";
 
-/// By default, the text of a float has only 15 digits.
-const EXACT_FLOATS: &str = "SET extra_float_digits = 3";
+/// The id of the node that evaluates this expression. Directly above a scan, that node has read the row. Above a
+/// `LIMIT` or a join, it is the gateway.
+const READER: &str = "unique_rowid() & 32767";
 
-/// The statements that prepare a session. The engine shifts timestamps by the whole hours of the session's zone.
-pub const SESSION: [&str; 3] = [EXACT_FLOATS, "SET tsinsert_direct = true", "SET TIME ZONE 'UTC'"];
+/// The statements that prepare a session. By default, the text of a float has only 15 digits. The engine shifts
+/// timestamps by the whole hours of the session's zone.
+pub const SESSION: [&str; 3] =
+    ["SET extra_float_digits = 3", "SET tsinsert_direct = true", "SET TIME ZONE 'UTC'"];
 
-/// The rows of a table that lie in a window.
+/// The replicas from which rows are copied.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Source {
+    pub nodes: BTreeSet<NodeId>,
+    /// `true` if a row is also copied over one with other values.
+    pub overwrites: bool,
+}
+
+/// Some rows of a table. A *device* is named by the text of its primary tags, as the server has composed it.
 #[derive(Clone, Debug)]
 pub struct Table {
-    database: String,
-    table: String,
-    /// Both, quoted.
+    /// With its database, and quoted.
     name: String,
     time: ColumnRow,
     columns: Vec<ColumnRow>,
-    window: Window,
+    /// A row must lie in all of them.
+    windows: Vec<Window>,
+    /// `None` is all.
+    devices: Option<Vec<String>>,
 }
 
 impl Table {
@@ -67,58 +81,95 @@ impl Table {
         if has_control(&name) || columns.iter().any(|column| has_control(&column.name)) {
             return Err("its name or that of a column has control characters; rename it");
         }
-        Ok(Self { database: database.clone(), table: table.clone(), name, time, columns, window })
-    }
-
-    pub fn names(&self) -> (&str, &str) {
-        (&self.database, &self.table)
+        Ok(Self { name, time, columns, windows: vec![window], devices: None })
     }
 
     #[must_use]
-    pub fn within(&self, window: Window) -> Self {
-        Self { window, ..self.clone() }
+    pub fn within(&self, window: impl RangeBounds<Timestamp>) -> Self {
+        let mut part = self.clone();
+        part.windows.push((window.start_bound().cloned(), window.end_bound().cloned()));
+        part
+    }
+
+    #[must_use]
+    pub fn of_devices(self, devices: Vec<String>) -> Self {
+        Self { devices: Some(devices), ..self }
     }
 
     /// Returns a query for the start of each period, and the number of its rows.
     pub fn count_by_period(&self, length: SignedDuration) -> String {
+        let period = self.period(Some(length));
+        format!("SELECT {period}, count(*) FROM {} GROUP BY 1 {NO_LIMIT}", self.scan("a", None))
+    }
+
+    /// Returns a query for the time of the newest row.
+    pub fn select_newest_time(&self) -> String {
+        format!("SELECT max({}) FROM {}", identifier(&self.time.name), self.scan("a", None))
+    }
+
+    /// Returns a query for the reader and the name of each device, and the time of its oldest row. It covers the
+    /// whole table.
+    pub fn select_devices(&self) -> String {
+        let key = self.primary_tag_list();
+        let oldest = format!("min({}) AS kwscale_oldest", identifier(&self.time.name));
+        format!(
+            "SELECT {READER}, {}, kwscale_oldest FROM (SELECT {key}, {oldest} FROM {} GROUP BY {key}) {NO_LIMIT}",
+            self.device(),
+            self.name
+        )
+    }
+
+    /// Returns a query for the reader, the device and the start of each period. The number of its rows follows,
+    /// their first and last time, a hash of their values, and a hash of the tags. Without a `length`, each row
+    /// is a period.
+    pub fn digest_by_period(&self, length: Option<SignedDuration>) -> String {
+        let key = self.primary_tag_list();
         let time = identifier(&self.time.name);
-        let length = match length.as_secs() {
-            0 => format!("{}ms", length.as_millis()),
-            seconds => format!("{seconds}s"),
-        };
-        let scan = self.scan("a", None);
-        format!("SELECT time_bucket({time}, '{length}'), count(*) FROM {scan} GROUP BY 1 {NO_LIMIT}")
+        let period = self.period(length);
+        let values = self.hash_of_values("a");
+        let tags = hash("a", self.columns.iter().filter(|column| column.is_tag));
+
+        let rows = format!(
+            "SELECT {READER} AS kwscale_reader, {key}, {time}, {period} AS kwscale_period, \
+             {values} AS kwscale_values, {tags} AS kwscale_tags FROM {}",
+            self.scan("a", self.is_of_devices())
+        );
+        format!(
+            "SELECT kwscale_reader, {}, kwscale_period, count(*), min({time}), max({time}), xor_agg(kwscale_values), \
+             max(kwscale_tags) FROM ({rows}) GROUP BY kwscale_reader, {key}, kwscale_period {NO_LIMIT}",
+            self.device()
+        )
     }
 
-    pub fn insert_missing_rows(&self) -> String {
+    /// Returns an insert that takes effect in each range in which it reads a `source` first, and then a replica
+    /// that lacks its rows.
+    pub fn insert_missing_rows(&self, source: &Source) -> String {
         let columns = self.column_list();
-        let source = self.scan("a", self.has_no_special_float().into_iter().chain([self.is_missing()]));
-        format!("INSERT INTO {} ({columns}) SELECT {columns} FROM {source};", self.name)
+        let missing = self.scan_missing_rows(source, self.has_no_special_float());
+        format!("INSERT INTO {} ({columns}) SELECT {columns} FROM {missing}", self.name)
     }
 
-    /// Returns a query that gives an `INSERT … VALUES` for each missing row with a special float.
-    pub(super) fn select_special_rows(&self) -> Option<String> {
-        let source = self.scan_special_rows()?;
-        Some(format!("{EXACT_FLOATS}; SELECT {} FROM {source};", self.compose_insert()))
-    }
-
-    /// Like `select_special_rows`, but each row has its key first. Its insert is NULL
-    /// if it has negative infinity, for which KWDB has no literal.
-    pub fn select_special_rows_with_keys(&self) -> Option<String> {
-        let source = self.scan_special_rows()?;
+    /// Returns a query for the key of each missing row with a special float, and an `INSERT … VALUES` for it. That
+    /// is NULL if the row has negative infinity, for which KWDB has no literal. Returns `None` without floats.
+    pub fn select_special_rows(&self, source: &Source) -> Option<String> {
+        let has_special_float = format!("NOT ({})", self.has_no_special_float()?);
+        let missing = self.scan_missing_rows(source, Some(has_special_float));
         let tags = self.columns.iter().filter(|column| column.is_primary_tag);
         let key = select_as_list([&self.time].into_iter().chain(tags));
 
         let is_writable = self.has_no_float_among("('-Inf', '-inf')")?;
-        Some(format!(
-            "SELECT {key}, CASE WHEN {is_writable} THEN {} END FROM {source} {NO_LIMIT}",
-            self.compose_insert()
-        ))
+        let insert = self.compose_insert();
+        Some(format!("SELECT {key}, CASE WHEN {is_writable} THEN {insert} END FROM {missing} {NO_LIMIT}"))
     }
 
-    fn scan_special_rows(&self) -> Option<String> {
-        let has_special_float = format!("NOT ({})", self.has_no_special_float()?);
-        Some(self.scan("a", [has_special_float, self.is_missing()]))
+    fn scan_missing_rows(&self, source: &Source, condition: Option<String>) -> String {
+        let nodes = Vec::from_iter(source.nodes.iter().map(|node| node.0.to_string())).join(", ");
+        let is_from_source = format!("{READER} IN ({nodes})");
+        let scan = self.scan("a", condition.into_iter().chain(self.is_of_devices()).chain([is_from_source]));
+
+        // Without the limit, the optimizer would copy the test of the reader to the second scan.
+        let rows = format!("SELECT {} FROM {scan} LIMIT {}", self.column_list(), i64::MAX);
+        format!("({rows}) AS a WHERE {}", self.is_missing(source))
     }
 
     fn compose_insert(&self) -> String {
@@ -128,11 +179,11 @@ impl Table {
 
     /// KWDB discards the stored count of a device in a partition when a write overlaps the rows that it has
     /// counted (ts_partition_count_mgr.cpp).
-    pub(super) fn overwrite_newest_rows(&self) -> String {
+    pub fn overwrite_newest_rows(&self) -> String {
         // Partitions count from 1970, and have whole days. So a single day lies in one partition too.
         let seconds = u64::from(self.time.partition_days.unwrap_or(1)) * 24 * 3600;
         let time = identifier(&self.time.name);
-        let device = Vec::from_iter(self.primary_tags()).join(", ");
+        let device = self.primary_tag_list();
         // KWDB does not match an expression of `DISTINCT ON` with the same one in `ORDER BY`, so it gets a name.
         let partition = format!("floor(extract(epoch FROM {time}) / {seconds}) AS kwscale_partition");
         let group = format!("{device}, kwscale_partition");
@@ -154,22 +205,52 @@ impl Table {
         self.columns.iter().filter(|column| column.is_primary_tag).map(|tag| identifier(&tag.name))
     }
 
-    /// Returns what follows `FROM` in a scan of the window.
+    fn primary_tag_list(&self) -> String {
+        Vec::from_iter(self.primary_tags()).join(", ")
+    }
+
+    fn device(&self) -> String {
+        select_as_list(self.columns.iter().filter(|column| column.is_primary_tag))
+    }
+
+    fn is_of_devices(&self) -> Option<String> {
+        let names = Vec::from_iter(self.devices.as_ref()?.iter().map(|device| literal(device)));
+        Some(format!("{} IN ({})", self.device(), names.join(", ")))
+    }
+
+    fn period(&self, length: Option<SignedDuration>) -> String {
+        let time = identifier(&self.time.name);
+        match length {
+            None => time,
+            Some(length) if length.as_secs() == 0 => {
+                format!("time_bucket({time}, '{}ms')", length.as_millis())
+            }
+            Some(length) => format!("time_bucket({time}, '{}s')", length.as_secs()),
+        }
+    }
+
+    fn hash_of_values(&self, alias: &str) -> String {
+        hash(alias, self.columns.iter().filter(|column| !column.is_tag))
+    }
+
+    /// Returns what follows `FROM` in a scan of the windows.
     fn scan(&self, alias: &str, conditions: impl IntoIterator<Item = String>) -> String {
         let time = format!("{alias}.{}", identifier(&self.time.name));
-        let (start, end) = self.window;
-        let bounds = [compare_with(&time, '>', start), compare_with(&time, '<', end)];
+        let bounds =
+            |&(start, end): &Window| [compare_with(&time, '>', start), compare_with(&time, '<', end)];
 
-        let conditions = Vec::from_iter(bounds.into_iter().flatten().chain(conditions));
+        let conditions = Vec::from_iter(self.windows.iter().flat_map(bounds).flatten().chain(conditions));
         let keyword = if conditions.is_empty() { "" } else { " WHERE " };
         format!("{} AS {alias}{keyword}{}", self.name, conditions.join(" AND "))
     }
 
-    /// Compares only keys. A row whose values differ between replicas may have been corrected on one of them.
-    fn is_missing(&self) -> String {
+    fn is_missing(&self, source: &Source) -> String {
         let key = [identifier(&self.time.name)].into_iter().chain(self.primary_tags());
-        let same_key = key.map(|column| format!("b.{column} = a.{column}"));
-        format!("NOT EXISTS (SELECT 1 FROM {})", self.scan("b", same_key))
+        let mut is_same = Vec::from_iter(key.map(|column| format!("b.{column} = a.{column}")));
+        if source.overwrites {
+            is_same.push(format!("{} = {}", self.hash_of_values("b"), self.hash_of_values("a")));
+        }
+        format!("NOT EXISTS (SELECT 1 FROM {})", self.scan("b", is_same))
     }
 
     fn has_no_special_float(&self) -> Option<String> {
@@ -186,8 +267,24 @@ impl Table {
     }
 }
 
+fn is_bytes(column: &ColumnRow) -> bool {
+    column.sql_type.contains("BYTES")
+}
+
 fn is_float(column: &ColumnRow) -> bool {
     column.sql_type.starts_with("FLOAT")
+}
+
+fn hash<'a>(alias: &str, columns: impl Iterator<Item = &'a ColumnRow>) -> String {
+    let as_text = |column: &ColumnRow| {
+        let name = format!("{alias}.{}", identifier(&column.name));
+        if is_bytes(column) {
+            format!("quote_nullable(encode({name}, 'hex'))")
+        } else {
+            format!("quote_nullable({name}::STRING)")
+        }
+    };
+    format!("fnv64a(concat_ws(',', {}))", Vec::from_iter(columns.map(as_text)).join(", "))
 }
 
 fn compare_with(time: &str, sign: char, bound: Bound<Timestamp>) -> Option<String> {
@@ -211,7 +308,7 @@ fn select_as_literal(column: &ColumnRow) -> String {
         format!("replace({name}::STRING, '-Inf', '''-Inf''')")
     } else if column.sql_type.starts_with("INT") || column.sql_type == "BOOL" {
         format!("{name}::STRING")
-    } else if column.sql_type.contains("BYTES") {
+    } else if is_bytes(column) {
         let bytes = format!(r"'b''' || regexp_replace(encode({name}, 'hex'), '(..)', '\\x\1', 'g') || ''''");
         // That path stores `b''` as NULL (insert_direct.go).
         format!("CASE WHEN length({name}) = 0 THEN '''''' ELSE {bytes} END")

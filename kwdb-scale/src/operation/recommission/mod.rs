@@ -277,7 +277,11 @@ fn nodes_of_operation(ledger: &Ledger, observation: &Observation) -> BTreeSet<No
     nodes
 }
 
-fn find_node(observation: &Observation, inventory: &Inventory, name: &NodeRef) -> Result<NodeId, String> {
+pub(crate) fn find_node(
+    observation: &Observation,
+    inventory: &Inventory,
+    name: &NodeRef,
+) -> Result<NodeId, String> {
     match name {
         NodeRef::Host(host) => node_on(observation, inventory, host),
         NodeRef::Id(id) if observation.nodes.contains_key(id) => Ok(*id),

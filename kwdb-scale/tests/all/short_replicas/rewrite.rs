@@ -1,6 +1,8 @@
-//! The advice to write the rows again, and its statements.
+//! The advice to write the rows again, and the tables that a rewrite can take.
 
+use kwdb_scale::core::policy::TS_REBALANCE;
 use kwdb_scale::core::rows::Rows;
+use kwdb_scale::{RewriteOutcome, Rewritten, RowStatus};
 
 use super::*;
 
@@ -11,6 +13,13 @@ async fn plant_with_two_short_nodes(release: &str) -> Plant {
     plant.lose_rows(NodeId(2));
     plant.lose_rows(NodeId(3));
     plant
+}
+
+async fn compare_and_rewrite(plant: &Plant, cluster: &Cluster) -> (RowStatus, Rewritten) {
+    plant.world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
+    let seen = cluster.compare_rows(ignore_progress).await.unwrap();
+    let rewritten = cluster.rewrite_rows(&seen, drop).await.unwrap();
+    (seen, rewritten)
 }
 
 #[tokio::test(start_paused = true)]
@@ -40,7 +49,7 @@ async fn rewrite_comes_before_the_removal_of_a_single_short_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn statements_quote_each_affected_table_and_name_their_risks() {
+async fn each_table_is_cured_whatever_its_name_unless_that_has_control_characters() {
     let plant = Plant::with_members(3).await;
     let create = |database, table| {
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new(database, table, 2) };
@@ -52,47 +61,28 @@ async fn statements_quote_each_affected_table_and_name_their_risks() {
     plant.lose_rows(NodeId(2));
     create("plant", "whole");
 
-    let rewrite = plant.cluster.compare_rows(ignore_progress).await.unwrap().rewrite.unwrap();
+    let (seen, rewritten) = compare_and_rewrite(&plant, &plant.cluster).await;
 
-    let hostile = r#""My.db".public."a""; DROP TABLE x; --""#;
-    let meters = r#""plant".public."meters""#;
-    let insert = |table| {
-        [
-            &format!(r#"INSERT INTO {table} ("ts", "device", "reading") SELECT "ts", "device", "reading""#),
-            &format!(r#"FROM {table} AS a WHERE (a."reading" IS NULL OR a."reading"::STRING"#),
-            "NOT IN ('NaN', '+Inf', '-Inf', '-0', 'nan', '-nan', 'inf', '-inf')) AND NOT EXISTS",
-            &format!(r#"(SELECT 1 FROM {table} AS b WHERE b."ts" = a."ts" AND b."device" = a."device");"#),
-        ]
-        .join(" ")
-    };
-    assert_eq!(
-        rewrite.statements,
-        [
-            format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001;"),
-            insert(hostile),
-            insert(meters),
-            format!("RESET CLUSTER SETTING {FOLLOWER_READS};"),
-        ]
-    );
-    assert_eq!(rewrite.left_out, ["plant.two lines"]);
-    assert!(kwdb_scale::Rewritten::RISKS.lines().all(|risk| rewrite.to_string().contains(risk)), "{rewrite}");
+    let written_to = Vec::from_iter(seen.recounts.iter().map(|sql| sql.split_once(" (").unwrap().0));
+    let hostile = r#"INSERT INTO "My.db".public."a""; DROP TABLE x; --""#;
+    assert_eq!(written_to, [r#"INSERT INTO "plant".public."meters""#, hostile]);
+    let unequal = rewritten.tables.iter().filter(|table| table.outcome != RewriteOutcome::Equal);
+    assert_eq!(Vec::from_iter(unequal.map(|table| &table.table)), ["plant.two lines"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn window_limits_every_scan() {
+async fn window_limits_the_rewrite_and_the_recounts() {
     let plant = plant_with_two_short_nodes("V3.2.1").await;
+    plant.world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let [start, end] =
         ["2027-01-02T11:00+08", "2027-01-03T00:00:00.5Z"].map(|at| at.parse::<jiff::Timestamp>().unwrap());
 
-    let rows = plant.cluster.compare_rows_with_window(start..end, ignore_progress).await.unwrap();
+    let seen = plant.cluster.compare_rows_with_window(start..end, ignore_progress).await.unwrap();
+    let table = plant.cluster.rewrite_rows(&seen, drop).await.unwrap().tables.remove(0);
 
-    let text = format!("{:#}", rows.rewrite.unwrap());
-    for (alias, scans) in [("a", 3), ("b", 2)] {
-        let time = format!(r#"{alias}."ts""#);
-        let bounds =
-            format!("{time} >= '2027-01-02 03:00:00+00:00' AND {time} < '2027-01-03 00:00:00.5+00:00'");
-        assert_eq!(text.matches(&format!("AS {alias} WHERE {bounds}")).count(), scans, "{text}");
-    }
+    let bounds = r#"a."ts" >= '2027-01-02 03:00:00+00:00' AND a."ts" < '2027-01-03 00:00:00.5+00:00'"#;
+    assert!(seen.recounts[0].contains(bounds), "{:?}", seen.recounts);
+    assert_eq!((table.outcome, table.rows_written), (RewriteOutcome::Short, 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,25 +101,21 @@ async fn table_gets_no_statement_unless_its_columns_and_its_key_are_known() {
             answer
         });
 
-        let rewrite = cluster.await.compare_rows(ignore_progress).await.unwrap().rewrite.unwrap();
+        let (seen, rewritten) = compare_and_rewrite(&plant, &cluster.await).await;
 
-        assert_eq!(rewrite.left_out, ["plant.meters"]);
-        let text = format!("{rewrite:#}");
-        assert!(text.contains(why) && !text.contains("INSERT"), "{text}");
+        assert_eq!((seen.recounts.len(), rewritten.tables[0].rounds), (0, 0));
+        assert!(rewritten.to_string().contains(why), "{rewritten}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn statements_are_withheld_until_the_range_cache_is_off() {
+async fn advice_names_the_range_cache_that_must_be_off() {
     let plant = plant_with_two_short_nodes("V3.2.1").await;
     plant.world.cluster().set_setting(RANGE_CACHE, "true").unwrap();
 
     let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
-    assert_eq!(rows.rewrite, None);
-    assert!(rows.finding.unwrap().cure.unwrap().contains(&format!("once {RANGE_CACHE} is false")));
 
-    plant.world.cluster().set_setting(RANGE_CACHE, "false").unwrap();
-    assert!(plant.cluster.compare_rows(ignore_progress).await.unwrap().rewrite.is_some());
+    assert!(rows.finding.unwrap().cure.unwrap().contains(&format!("once {RANGE_CACHE} is false")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,7 +126,7 @@ async fn no_rewrite_is_offered_on_an_old_release_or_if_duplicates_are_kept() {
 
         let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
 
-        assert_eq!(rows.rewrite, None);
+        assert_eq!(rows.recounts.len(), 0);
         let cure = rows.finding.unwrap().cure.unwrap();
         assert!(!cure.contains("rewrite the rows") && cure.contains("copy"), "{cure}");
     }

@@ -53,7 +53,7 @@ async fn open_suspicion_is_neither_short_nor_equal() {
 
     assert_eq!(rows.comparison.short, []);
     assert!(!rows.comparison.are_all_equal());
-    assert_eq!((rows.finding, rows.rewrite), (None, None));
+    assert_eq!((rows.finding, rows.recounts.len()), (None, 0));
     assert_eq!(rows.warnings[0].check, UNSETTLED);
     assert!(rows.comparison.suspected.iter().all(|replica| replica.node == NodeId(3)));
 }
@@ -131,7 +131,7 @@ async fn comparison_of_all_ranges_finishes_its_rounds_however_long_a_count_takes
     let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
 
     assert_eq!(rows.comparison.short.len(), RANGES);
-    assert!(rows.rewrite.is_some());
+    assert_eq!(rows.recounts.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -57,10 +57,16 @@ pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
     empty_version_files(case, &site.lab, "n3");
     site.start(&["n3"]);
     site.await_short_nodes(&[3]);
+    site.lab.sql(&["SET CLUSTER SETTING sql.auto_limit.quantity = 2"]);
 
-    let out = site.lab.kwscale(&["rewrite-rows", "--yes"]).exit(SHORT_REPLICA);
+    site.lab
+        .kwscale(&["rewrite-rows", "--yes"])
+        .exit(SHORT_REPLICA)
+        .says(&["plant.bits: nothing was written", "--trust"]);
+    let out = site.lab.kwscale(&["rewrite-rows", "--yes", "--trust", "n1,n2"]).exit(SHORT_REPLICA);
     out.says(&["\n  1 rows cannot be written exactly", &format!("', {ROW_WITH_NEGATIVE_INFINITY}\n")]);
 
+    site.lab.sql(&["RESET CLUSTER SETTING sql.auto_limit.quantity"]);
     site.lab.sql(&[&format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001")]);
     for _ in 0..READS {
         let found = read_cells(&site);

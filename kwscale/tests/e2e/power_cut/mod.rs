@@ -34,7 +34,6 @@ pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
         .kwscale(&["plan", "scale-out", "n4", "--wait-healthy", "2m"])
         .exit(REFUSED)
         .says(&["kwscale rewrite-rows"]);
-    assert_terminal_gets_no_statement(case, &site.lab);
 
     let mut rows = site.read_any_replica(synced);
     if case.real.is_some() {
@@ -58,7 +57,7 @@ pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
     case.until("n2 is dead", 60, || site.lab.try_status().is_some_and(|status| status.class(2) == "dead"));
     let rows = site.read_any_replica(synced);
 
-    site.lab.kwscale(&["rewrite-rows", "--yes"]).exit(REFUSED).says(&["a replica may be short"]);
+    site.lab.kwscale(&["rewrite-rows", "--yes"]).exit(REFUSED).says(&["node 2 is not up"]);
 
     let plan = site.lab.plan(&["replace", "n2", "--with", "n4", "--gone"]);
     site.lab.kwscale(&["show", &plan]).exit(0).says(&["[replica-rows]", "node 3"]);
@@ -90,7 +89,7 @@ pub(crate) fn interrupted_rewrite_restores_its_setting(case: &Case) {
     ]);
 
     let rewrite =
-        site.lab.start_until(&["rewrite-rows", "--yes", "--format", "json"], "round 1 ", Gate::Rewrite);
+        site.lab.start_until(&["rewrite-rows", "--yes", "--format", "json"], "round 1,", Gate::Rewrite);
     rewrite.signal(Signal::INT);
     rewrite.signal(Signal::TERM);
 
@@ -127,7 +126,7 @@ pub(crate) fn false_stored_counts_are_corrected(case: &Case) {
     site.lab
         .kwscale(&["rewrite-rows", "--yes"])
         .exit(SHORT_REPLICA)
-        .says(&["0 rows written", "False stored counts"]);
+        .says(&["nothing was written", "False stored counts"]);
 
     site.follow_manual("recount.sql").exit(0).says(&[&format!("INSERT {}", 2 * DEVICES)]);
     site.await_flush();
@@ -137,15 +136,6 @@ pub(crate) fn false_stored_counts_are_corrected(case: &Case) {
 
     assert_eq!(compare_replicas(&site.lab).exit, ALL_EQUAL);
     site.assert_every_replica_has(&rows);
-}
-
-fn assert_terminal_gets_no_statement(case: &Case, lab: &TestLab<'_>) {
-    let compare = format!("kwscale status --rows --cluster {}", lab.cluster_file());
-
-    let on_terminal = case.paste_and_confirm(&lab.path(""), &compare).says(&["rewrite-rows"]);
-
-    assert!(!on_terminal.stdout.contains("INSERT INTO"), "{on_terminal}");
-    case.paste(&compare).says(&["INSERT INTO"]);
 }
 
 fn block_with(words: &str) -> &'static str {
@@ -302,9 +292,11 @@ impl<'a> Site<'a> {
 
     /// Returns the readings that were written meanwhile.
     fn cure_under_a_writer(&self) -> std::ops::Range<u64> {
-        let written = AtomicU64::new(PARTITION);
+        // These readings are dated after the cut.
+        let first = 2000 * PARTITION;
+        let written = AtomicU64::new(first);
         self.while_writing(&written, || self.cure());
-        PARTITION..written.into_inner()
+        first..written.into_inner()
     }
 
     fn cure(&self) {
