@@ -19,8 +19,10 @@ pub enum Effort {
     Usual,
     /// A take-over is being planned, so replicas move without supervision.
     Urgent,
-    /// Replicas are moving, and their supervision waits for a sample of those that have arrived.
-    Midway,
+    /// A node is being emptied, and the guard waits for a sample of the replicas that have arrived.
+    WhileEmptying,
+    /// Replicas are spreading to new nodes. No guard waits, so the sample can keep up with them.
+    WhileBalancing,
     /// A repair is being planned.
     BeforeRepair,
 }
@@ -54,6 +56,11 @@ impl Effort {
         self == Self::Proof
     }
 
+    /// Returns `true` if replicas keep moving, and their step goes on afterwards.
+    pub(crate) fn is_midway(self) -> bool {
+        matches!(self, Self::WhileEmptying | Self::WhileBalancing)
+    }
+
     /// Returns `true` if the result can refuse a change, but only a later proof can allow it.
     pub(crate) fn precedes_proof(self) -> bool {
         self == Self::Preview
@@ -75,8 +82,8 @@ impl Effort {
     pub(crate) fn time_to_count(self) -> Option<SignedDuration> {
         match self {
             Self::Full | Self::Proof => None,
-            Self::Preview | Self::Usual => Some(SignedDuration::from_secs(10)),
-            Self::Urgent | Self::Midway | Self::BeforeRepair => Some(SignedDuration::from_secs(2)),
+            Self::Preview | Self::Usual | Self::WhileBalancing => Some(SignedDuration::from_secs(10)),
+            Self::Urgent | Self::WhileEmptying | Self::BeforeRepair => Some(SignedDuration::from_secs(2)),
         }
     }
 
@@ -85,7 +92,7 @@ impl Effort {
     pub(crate) fn time_to_settle(self) -> SignedDuration {
         match self {
             Self::Full | Self::Proof | Self::Preview | Self::Usual => SignedDuration::from_mins(2),
-            Self::Midway => SignedDuration::from_secs(30),
+            Self::WhileEmptying | Self::WhileBalancing => SignedDuration::from_secs(30),
             Self::Urgent | Self::BeforeRepair => SignedDuration::from_secs(20),
         }
     }

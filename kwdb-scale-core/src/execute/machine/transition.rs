@@ -12,7 +12,7 @@ use super::io::{Output, Sleep};
 use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
-use crate::comparison::{Comparison, Crash, Effort};
+use crate::comparison::{Comparison, Crash};
 use crate::execute::event::{Look, Looked, Progress, WaitReason};
 use crate::execute::members::roll_call;
 use crate::execute::report::summary;
@@ -473,7 +473,7 @@ impl Transition<'_> {
         let is_first = self.state.comparisons.latest().is_none();
         let is_news = effort.is_proof() && (is_first || !comparison.short.is_empty());
         self.notify(if is_news { Progress::Note { text } } else { Progress::Detail { text } });
-        if effort != Effort::Midway {
+        if !effort.is_midway() {
             self.state.timers.restart(self.at);
         }
 
@@ -481,7 +481,7 @@ impl Transition<'_> {
         warnings.extend(comparison.warning_of_suspicion());
         warnings.extend(comparison.warning_of_gaps(effort));
         // After any other comparison, a stop or the result tells them.
-        if effort == Effort::Midway {
+        if effort.is_midway() {
             if !short.is_empty() {
                 warnings.extend(self.state.ledger.short_replica_warnings());
             }
@@ -494,7 +494,7 @@ impl Transition<'_> {
         self.state.comparisons.finish(comparison, self.at);
 
         // No poll comes first, because it may find no quorum, and blame the network.
-        let must_stop = has_crashed && effort != Effort::Midway && !self.state.is_repair();
+        let must_stop = has_crashed && !effort.is_midway() && !self.state.is_repair();
         if must_stop && let Some(stopped) = rows::stops::for_crashes(self.state, None) {
             self.stop(stopped);
         }

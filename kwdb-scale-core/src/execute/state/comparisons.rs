@@ -140,11 +140,14 @@ impl Comparisons {
         self.counted_processes.clone_from(&self.processes);
 
         let mut interval = MIDWAY_INTERVAL;
-        if self.unjudged == Some(Effort::Midway) {
-            // The polls wait meanwhile, so those counts get a tenth of the time.
-            interval = interval.max(took.saturating_mul(9));
-        } else if self.hold.as_ref().is_none_or(|hold| hold.length < took) {
-            self.hold = Some(Hold { length: took.max(SHORTEST_HOLD), since: at });
+        match self.unjudged {
+            // The polls wait meanwhile, so those counts get a limited share of the time.
+            Some(Effort::WhileEmptying) => interval = interval.max(took.saturating_mul(9)),
+            Some(Effort::WhileBalancing) => interval = interval.max(took.saturating_mul(2)),
+            _ if self.hold.as_ref().is_none_or(|hold| hold.length < took) => {
+                self.hold = Some(Hold { length: took.max(SHORTEST_HOLD), since: at });
+            }
+            _ => {}
         }
 
         // Further samples would only confirm such replicas again.

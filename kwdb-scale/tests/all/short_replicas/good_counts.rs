@@ -1,6 +1,7 @@
 //! An operation counts a range again only once its count is no longer good.
 
 use kwdb_scale::core::journal::Record;
+use kwdb_scale::core::plan::Step;
 
 use super::copies::plant_with_usual_ids;
 use super::*;
@@ -161,4 +162,22 @@ async fn journal_does_not_grow_with_the_time_that_a_node_takes_to_empty() {
     }
 
     assert!(batches.iter().all(|count| (2..=2 * RANGES).contains(count)), "{batches:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_out_keeps_counts_of_arrivals_while_it_waits_for_balance() {
+    let plant = Plant::with_members(3).await;
+    let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
+    // A range takes longer to count than a guard would wait.
+    plant.world.cluster().set_series_costs("plant", "meters", Duration::from_secs(1), MINUTE / 2).unwrap();
+    let balancing = plan.steps.iter().position(|step| *step == Step::AwaitBalance).unwrap();
+
+    plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    let records = plant.records().await;
+    let end_of = |index| {
+        records.iter().position(|record| matches!(record, Record::StepDone { step, .. } if *step == index))
+    };
+    let while_balancing = records.get(end_of(balancing - 1).unwrap()..end_of(balancing).unwrap()).unwrap();
+    assert!(while_balancing.iter().any(|record| matches!(record, Record::RowsEqual { .. })));
 }

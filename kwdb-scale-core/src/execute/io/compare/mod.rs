@@ -136,7 +136,7 @@ impl<'a> Compare<'a> {
         let is_of_operation = keeper.is_some();
         let mut counter = Counter::new(view, standings, keeper);
         let has_work = counter.standings.count_uncounted() > 0 || counter.standings.rounds_left() > 0;
-        if has_work && self.effort == Effort::Midway && !do_all_answer(self.ports, &counter.view.obs).await {
+        if has_work && self.effort.is_midway() && !do_all_answer(self.ports, &counter.view.obs).await {
             return Comparison::not_begun("a member does not answer", None);
         }
 

@@ -74,10 +74,10 @@ pub(super) fn wait_to_keep_proof(ctx: &mut Ctx<'_>, assessment: &Assessment) -> 
 /// one has the lease. Returns the step's `verdict`, unless such a replica needs a cure first.
 pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) -> Verdict {
     let state = &mut *ctx.state;
-    let occasion = match state.current_step() {
-        Some(Step::AwaitEmpty { .. }) => Occasion::Midway,
+    let (occasion, effort) = match state.current_step() {
+        Some(Step::AwaitEmpty { .. }) => (Occasion::Midway, Effort::WhileEmptying),
         // Unlike the emptying of a node, balancing can be stopped until all ranges are proven.
-        Some(Step::AwaitBalance) => Occasion::Move,
+        Some(Step::AwaitBalance) => (Occasion::Move, Effort::WhileBalancing),
         _ => return verdict,
     };
     let is_watched = state.is_guarding() || state.guard.is_recommissioned();
@@ -96,7 +96,7 @@ pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) ->
         && !state.ledger.ignores_short_replicas()
         && state.crashes().next().is_none();
     if may_count && state.comparisons.is_midway_due(ctx.at) {
-        state.comparisons.want(Effort::Midway);
+        state.comparisons.want(effort);
     }
     verdict
 }

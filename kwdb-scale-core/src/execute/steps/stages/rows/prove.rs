@@ -112,7 +112,7 @@ fn judge(
     if must_agree && !result.short.is_empty() {
         return cure_with_balancing_off(ctx, work, result).unwrap_or_else(|| compare_again(ctx));
     }
-    if effort == Effort::Midway {
+    if effort.is_midway() {
         return compare_again(ctx);
     }
 
