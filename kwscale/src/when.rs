@@ -35,7 +35,7 @@ pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
     parse_moment(&local_zone(), &to_ascii(text)).filter(fits_every_table).ok_or_else(|| {
         format!(
             "expected a date between 1678 and 2261, such as 2027-01-02, and perhaps a time with a colon, such as \
-             '2027-01-02 03:00'; {ZONES}; leave the option out for no limit"
+             '2027-01-02 03:00'; {ZONES}"
         )
     })
 }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::devices::Devices;
 use super::differences::{Difference, Times};
 use super::doubt::{DoubtKind, Doubts};
-use super::judge::{Copy, Trust, doubt_revived_rows, judge};
+use super::judge::{RowCopy, Trust, doubt_revived_rows, judge};
 use super::last_minutes::LastMinutes;
 use super::outcome::{RewriteProgress, RewrittenTable};
 use super::periods::{Span, merge, shift, subtract};
@@ -193,7 +193,7 @@ impl Cure<'_> {
     }
 
     /// Repeats each copy until it has met all its rows. Returns `false` if none was written.
-    async fn write_copies(&mut self, copies: &[Copy]) -> Result<bool, Setback> {
+    async fn write_copies(&mut self, copies: &[RowCopy]) -> Result<bool, Setback> {
         self.statements.watch.begin_writing();
         let written_before = self.result.rows_written;
         let rows_missing = written_before + copies.iter().map(|copy| copy.rows).sum::<u64>();
@@ -219,7 +219,7 @@ impl Cure<'_> {
         Ok(self.result.rows_written > written_before)
     }
 
-    async fn write_round(&mut self, copy: &Copy, written: &mut Written) -> Result<(), Setback> {
+    async fn write_round(&mut self, copy: &RowCopy, written: &mut Written) -> Result<(), Setback> {
         // The future may be dropped while a statement writes, so its rows are listed first.
         let result = &mut *self.result;
         let span = *copy.times.start()..shift(*copy.times.end(), SignedDuration::from_nanos(1));

@@ -21,7 +21,7 @@ pub(super) enum Trust {
 
 /// The work of one repeated statement.
 #[derive(Debug)]
-pub(super) struct Copy {
+pub(super) struct RowCopy {
     pub(super) source: Source,
     pub(super) times: Times,
     pub(super) devices: BTreeSet<String>,
@@ -108,7 +108,7 @@ impl Trust {
         differences: &[Difference],
         devices: &Devices,
         doubts: &mut Doubts,
-    ) -> Vec<Copy> {
+    ) -> Vec<RowCopy> {
         let mut by_nodes: BTreeMap<&Nodes, Vec<&Difference>> = BTreeMap::new();
         for difference in differences {
             match self.find_sources(difference, devices) {
@@ -131,7 +131,8 @@ impl Trust {
         copies
     }
 
-    /// Fails with `None` for a difference that has come up since the judgement, and needs a new one.
+    /// Fails with `None` for a difference that has come up since the judgement. The table then ends as short, and
+    /// the next rewrite judges it.
     fn find_sources(&self, difference: &Difference, devices: &Devices) -> Result<&Nodes, Option<DoubtKind>> {
         match self {
             Self::Named(nodes) => {
@@ -174,9 +175,9 @@ fn first_time(oldest: &ByNode<String>) -> Option<Timestamp> {
     oldest.values().filter_map(|time| time.parse().ok()).min()
 }
 
-fn copy(nodes: &Nodes, differences: &[&Difference], is_exclusive: bool) -> Option<Copy> {
+fn copy(nodes: &Nodes, differences: &[&Difference], is_exclusive: bool) -> Option<RowCopy> {
     let overwrites = differences.iter().any(|difference| difference.kind == Kind::Values);
-    Some(Copy {
+    Some(RowCopy {
         source: Source { nodes: nodes.clone(), overwrites },
         times: hull(differences.iter().map(|difference| difference.times.clone()))?,
         devices: differences.iter().map(|difference| difference.device.clone()).collect(),

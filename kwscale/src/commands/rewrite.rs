@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use kwdb_scale::{Cluster, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable, RowStatus};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::TS_REBALANCE;
+use kwdb_scale_core::request::NodeRef;
 use serde_json::json;
 
 use super::rows::{self, PROGRESS_INTERVAL, Window};
@@ -35,7 +36,9 @@ pub(crate) async fn rewrite_rows(ui: &Ui, global: &Global, request: Request) -> 
 
     let cluster = open_with(global, None).await?;
     // The comparison can take hours, so say first what would keep it from leading to a rewrite.
-    if is_balancing_on(&cluster.observe().await?) {
+    let observation = cluster.observe().await?;
+    must_all_exist(&trusted, &cluster, &observation)?;
+    if is_balancing_on(&observation) {
         ui.say(format_args!(
             "if a replica turns out to be short, a rewrite needs: SET CLUSTER SETTING {TS_REBALANCE} = false;"
         ));
@@ -96,6 +99,21 @@ pub(crate) async fn rewrite_rows(ui: &Ui, global: &Global, request: Request) -> 
     Ok(exit)
 }
 
+fn must_all_exist(trusted: &[String], cluster: &Cluster, observation: &Observation) -> Result<(), Failure> {
+    let inventory = cluster.inventory();
+    let exists = |name: &&String| match NodeRef::parse(name) {
+        NodeRef::Host(host) => inventory.hosts.contains_key(&host),
+        NodeRef::Id(id) => observation.nodes.contains_key(&id),
+    };
+
+    match trusted.iter().find(|name| !exists(name)) {
+        Some(name) => Err(Failure::usage(format!(
+            "--trust: '{name}' is neither a configured host nor the id of a node; status lists all members"
+        ))),
+        None => Ok(()),
+    }
+}
+
 async fn say_next_steps(ui: &Ui, cluster: &Cluster) {
     ui.say("next: after a power cut, send its last minutes again from their source");
 
@@ -118,7 +136,8 @@ fn show_tables_and_risks(ui: &Ui, seen: &RowStatus, trusted: &[String]) {
         let missing: u64 = replicas.iter().map(|replica| replica.expected.saturating_sub(replica.rows)).sum();
         let may_expire = replicas.iter().any(|replica| replica.has_retention);
         let caveat = if may_expire { "; it has a retention, so those may be expired rows" } else { "" };
-        ui.say(format_args!("  {table}: its replicas lack {missing} rows in the whole table{caveat}"));
+        let rows = if missing == 1 { "row" } else { "rows" };
+        ui.say(format_args!("  {table}: its replicas lack {missing} {rows} in the whole table{caveat}"));
     }
 
     ui.say("The values of the last minutes before the cut are compared in every table.");
