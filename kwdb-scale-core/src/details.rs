@@ -18,6 +18,10 @@ use crate::version::Version;
 #[doc(hidden)]
 pub const UNHEARD_SEED_CHECK: &str = "seed-unheard";
 
+/// The name of the check that reports [`Configuration::rivals`].
+#[doc(hidden)]
+pub const MISSING_ID_CHECK: &str = "id-missing";
+
 const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
 /// Facts about a cluster that [`Observation`] has no fields for.
@@ -46,7 +50,7 @@ pub struct Details {
     /// The addresses at which another cluster has last had a node, by the caller's journals.
     #[doc(hidden)]
     pub taken: BTreeMap<Address, ClusterId>,
-    /// The removed nodes whose repair has found short replicas, by the caller's journals.
+    /// The removed nodes whose removal has found short replicas, by the caller's journals.
     #[doc(hidden)]
     pub fuller_copies: BTreeSet<NodeId>,
     /// The nodes that were removed after their death, without a comparison of all ranges.
@@ -105,6 +109,10 @@ pub struct Configuration {
     /// The seeds that have failed, if only a host's address has led to this cluster, and nothing confirms that it
     /// is the one that is meant.
     pub unheard_seeds: Vec<Address>,
+    /// The other clusters that a configuration without an id may mean, because its journals name them.
+    pub rivals: BTreeSet<ClusterId>,
+    /// `true` if the journals of the cluster that answers describe the configured machines, and no others do.
+    pub is_confirmed_by_journals: bool,
 }
 
 /// The settings of a host.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::details::{Details, UNHEARD_SEED_CHECK};
+use kwdb_scale_core::details::{Details, MISSING_ID_CHECK, UNHEARD_SEED_CHECK};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{FactSource, Journals, PortError, PortErrorKind, other_cluster_error};
@@ -184,27 +184,34 @@ impl Cluster {
         Err(Error::refused("journals-shared", &message, cure, vec![Cure::Person(cure.to_owned())]))
     }
 
-    /// Returns the finding of a plan if the observed cluster may be another site than the seed's.
-    pub(crate) fn find_unheard_seed(&self, observation: &Observation) -> Option<Finding> {
-        let mut details = Details::default();
-        details.configuration.unheard_seeds = self.0.ownership.evidence().unheard_seeds(observation);
-        if self.0.access.real().is_none() || details.configuration.unheard_seeds.is_empty() {
-            return None;
+    /// Returns the findings of a plan that say that the observed cluster may be the wrong one.
+    fn find_doubts_about_cluster(&self, observation: &Observation) -> Vec<Finding> {
+        if self.0.access.real().is_none() {
+            return Vec::new();
         }
+        let mut details = Details::default();
+        self.0.ownership.evidence().add_doubts(&mut details.configuration, observation);
 
         // The checks ignore a configuration that has neither hosts nor seeds.
-        details.configuration.seeds = details.configuration.unheard_seeds.clone();
-        let findings = check_configuration(observation, &details, &self.empty_request());
-        findings.into_iter().find(|finding| finding.check == UNHEARD_SEED_CHECK)
+        details.configuration.seeds = vec![observation.gateway.clone()];
+        let mut findings = check_configuration(observation, &details, &self.empty_request());
+        findings.retain(|finding| [UNHEARD_SEED_CHECK, MISSING_ID_CHECK].contains(&finding.check.as_str()));
+        findings
+    }
+
+    pub(crate) fn find_doubt_about_cluster(&self, observation: &Observation) -> Option<Finding> {
+        self.find_doubts_about_cluster(observation).into_iter().next()
     }
 
     /// Refuses a change that has no plan, like a plan would be.
+    pub(crate) fn must_be_meant(&self, observation: &Observation) -> Result<(), Error> {
+        self.find_doubt_about_cluster(observation).map_or(Ok(()), refuse_for)
+    }
+
+    /// Like [`must_be_meant`](Self::must_be_meant), for a recommission, which must not wait for an id.
     pub(crate) fn must_have_heard_seed(&self, observation: &Observation) -> Result<(), Error> {
-        let Some(Finding { check, message, cure, .. }) = self.find_unheard_seed(observation) else {
-            return Ok(());
-        };
-        let cure = cure.unwrap_or_default();
-        Err(Error::refused(&check, &message, &cure, vec![Cure::Person(cure.clone())]))
+        let mut doubts = self.find_doubts_about_cluster(observation).into_iter();
+        doubts.find(|finding| finding.check == UNHEARD_SEED_CHECK).map_or(Ok(()), refuse_for)
     }
 
     pub(crate) async fn must_be_cluster(&self, wanted: &ClusterId) -> Result<(), Error> {
@@ -235,6 +242,11 @@ impl Cluster {
             Error::unreadable(PortErrorKind::Deadline, "the cluster cannot be read: no node answers in time");
         unless_silent(OPTIONAL_READ_DEADLINE, tokio::time::sleep, self.id()).await.unwrap_or(Err(late))
     }
+}
+
+fn refuse_for(Finding { check, message, cure, .. }: Finding) -> Result<(), Error> {
+    let cure = cure.unwrap_or_default();
+    Err(Error::refused(&check, &message, &cure, vec![Cure::Person(cure.clone())]))
 }
 
 /// Fails unless the observed cluster answers SQL at `address`.

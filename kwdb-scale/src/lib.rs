@@ -360,7 +360,7 @@ pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
 pub use rewrite::{Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 pub use rows::RowStatus;
-pub use safety::{Answer, SharedMachine, StopRequest, Untested};
+pub use safety::{Answer, SharedMachine, StopRequest, Untested, WipeRequest};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use kwdb_scale_core::details::Configuration;
 use kwdb_scale_core::execute::{Record, SeedAnswers, SeedRules};
 use kwdb_scale_core::kwbase::ExpectedCluster;
 use kwdb_scale_core::observation::Observation;
@@ -215,6 +216,31 @@ impl Evidence {
             && self.has_run_on_our_machines(cluster)
     }
 
+    /// Returns the clusters that a configuration without an id may mean instead of the one that has answered.
+    fn rivals_of(&self, answer: &ClusterId) -> BTreeSet<ClusterId> {
+        if self.configured_id.is_some() {
+            return BTreeSet::new();
+        }
+
+        // Before its first operation, a cluster that was built anew looks like a wrong route.
+        let has_journal = self.journals_of(answer).next().is_some();
+        let is_rival = |other: &&ClusterId| *other != answer && !(has_journal && self.is_predecessor(other));
+        self.clusters().into_iter().filter(is_rival).cloned().collect()
+    }
+
+    fn is_alone_on_our_machines(&self, cluster: &ClusterId) -> bool {
+        self.clusters_on_our_machines() == BTreeSet::from([cluster])
+    }
+
+    /// Adds the reasons to doubt that the observed cluster is the one that is meant.
+    pub(crate) fn add_doubts(&self, configuration: &mut Configuration, observation: &Observation) {
+        configuration.unheard_seeds = self.unheard_seeds(observation);
+        if let Some(cluster) = observation.cluster_id.known() {
+            configuration.rivals = self.rivals_of(cluster);
+            configuration.is_confirmed_by_journals = self.is_alone_on_our_machines(cluster);
+        }
+    }
+
     /// Returns the remaining members of our last operation, which are asked if no configured address answers.
     pub(crate) fn choose_fallback_seeds(&mut self) -> Vec<Address> {
         let Some(own) = self.likely_id().cloned() else { return Vec::new() };
@@ -262,7 +288,7 @@ impl Evidence {
             // The address of a node takes the same route as those of the hosts, so it is no tunnel.
             let is_of_a_node =
                 |seed| observation.nodes.values().any(|node| node.sql_address.known() == Some(seed));
-            deciding.iter().all(is_of_a_node) || self.clusters_on_our_machines() == BTreeSet::from([cluster])
+            deciding.iter().all(is_of_a_node) || self.is_alone_on_our_machines(cluster)
         } else {
             named.contains(cluster)
         };

@@ -98,19 +98,11 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,
         Command::Show { plan } => commands::plan::show(ui, plan),
-        Command::OkToStop { nodes, wait, streams, require_proof } => {
-            commands::safety::ok_to_stop(
-                ui,
-                global,
-                &cli::names_in(nodes),
-                *wait,
-                streams.is_some(),
-                *require_proof,
-            )
-            .await
+        Command::OkToStop { nodes, wait, streams, accept, .. } => {
+            commands::safety::ok_to_stop(ui, global, &cli::names_in(nodes), *wait, streams.is_some(), accept).await
         }
-        Command::SafeToWipe { nodes } => {
-            commands::safety::safe_to_wipe(ui, global, &cli::names_in(nodes)).await
+        Command::SafeToWipe { nodes, accept, count_rows } => {
+            commands::safety::safe_to_wipe(ui, global, &cli::names_in(nodes), accept, *count_rows).await
         }
 
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,

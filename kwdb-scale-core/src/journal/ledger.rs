@@ -73,6 +73,9 @@ pub struct Ledger {
     pub withdrawn: BTreeSet<NodeId>,
     /// Nodes of another operation, to which this one yields.
     pub yielded_to: BTreeSet<NodeId>,
+    /// The nodes that were up when they were proven empty, each with the start of its process. A recommission takes
+    /// a node off.
+    pub emptied_alive: BTreeMap<NodeId, Timestamp>,
     /// Nodes that we may have stopped.
     pub stopped: BTreeSet<NodeId>,
     /// The nodes in `stopped` whose stop command succeeded, so their process is known to have exited.
@@ -166,6 +169,7 @@ impl Ledger {
             held: BTreeMap::new(),
             withdrawn: BTreeSet::new(),
             yielded_to: BTreeSet::new(),
+            emptied_alive: BTreeMap::new(),
             stopped: BTreeSet::new(),
             ended_there: BTreeSet::new(),
             saved: BTreeMap::new(),
@@ -248,6 +252,9 @@ impl Ledger {
             Record::SuspensionDue => self.suspension_due = true,
             Record::RowsEqual { batch } => self.counts.add(batch),
             Record::CountCrashed { crash } => self.crashes.push(crash.clone()),
+            Record::EmptiedAlive { node, started_at } => {
+                self.emptied_alive.insert(*node, *started_at);
+            }
             Record::CountsSkipped => self.row_proof = RowProof::Skipped,
             Record::BalancingHeld => self.is_balancing_held = true,
             Record::DataSafe => self.is_data_safe = true,
@@ -709,6 +716,7 @@ impl Ledger {
                 self.installed.insert(host.clone(), None);
             }
             Act::Recommission { nodes } => {
+                self.emptied_alive.retain(|node, _| !nodes.contains(node));
                 self.confirmed_marks.retain(|node| !nodes.contains(node));
                 self.cleared_marks.retain(|node| !nodes.contains(node));
 

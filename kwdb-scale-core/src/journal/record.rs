@@ -462,6 +462,13 @@ pub enum Record {
         /// The member, and what the cluster can do without it.
         crash: Crash,
     },
+    /// A leaving node was up when it was proven empty, so it has handed all its rows over.
+    EmptiedAlive {
+        /// The node.
+        node: NodeId,
+        /// The start of its process.
+        started_at: Timestamp,
+    },
     /// The repair counts no rows, and leaves time-series balancing alone.
     CountsSkipped,
     /// Once this operation has switched time-series balancing off, only [`RowsProven`](Self::RowsProven) lets it

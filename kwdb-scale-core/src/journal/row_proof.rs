@@ -48,7 +48,8 @@ impl Ledger {
         matches!(self.row_proof, RowProof::Proven { .. })
     }
 
-    pub(crate) fn skips_counts(&self) -> bool {
+    /// Returns `true` for a repair that was told to count no rows.
+    pub fn skips_counts(&self) -> bool {
         self.row_proof == RowProof::Skipped
     }
 

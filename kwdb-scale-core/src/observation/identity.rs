@@ -148,9 +148,13 @@ impl Observation {
         ))
     }
 
-    /// Says why a host that was asked could not show that it belongs to this cluster.
+    /// Says why a host that was asked could not show that it belongs to this cluster, unless a store's log does.
     #[doc(hidden)]
-    pub fn describe_unproven_site(facts: &HostFacts) -> Option<String> {
+    pub fn describe_unproven_site(&self, facts: &HostFacts) -> Option<String> {
+        if self.cluster_id.known().is_some_and(|ours| facts.setup.logged_clusters.contains(ours)) {
+            return None;
+        }
+
         let why = facts.setup.site.failure()?;
         Some(format!("it is unknown whether the login for host {} leads to this cluster: {why}", facts.host))
     }

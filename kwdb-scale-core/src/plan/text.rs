@@ -42,7 +42,7 @@ impl Plan {
     #[doc(hidden)]
     pub fn describe_consent(&self) -> Option<String> {
         let is_foreign = self.findings.iter().any(|finding| finding.check == Mismatch::FOREIGN_LOG_CHECK);
-        let data = if is_foreign { "old data, whose log names another cluster," } else { "old data" };
+        let data = if is_foreign { "old data, which may be that of another cluster," } else { "old data" };
         Some(format!("{data} is cleared only with the consent {}", self.consent()?))
     }
 

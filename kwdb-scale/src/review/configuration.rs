@@ -56,12 +56,12 @@ impl Cluster {
         let spec = &real.resolved;
 
         config.has_id = spec.id.is_some();
-        config.unheard_seeds = self.0.ownership.evidence().unheard_seeds(observation);
         config.doubts.clone_from(&spec.doubts);
         // With a shared store, the folder has neither the lock nor new journals.
         if self.store().is_none() {
             config.neighbours = self.other_clusters_in_folder().await;
         }
+        self.0.ownership.evidence().add_doubts(&mut config, observation);
         if real.ignores_credentials() {
             let message = "the given credentials are not used, because the configuration has secure = false";
             config

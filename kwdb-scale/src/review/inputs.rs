@@ -159,7 +159,7 @@ impl Cluster {
         let inventory = self.inventory();
 
         let mut needed = BTreeMap::new();
-        for past in history.not_ended() {
+        for past in history.unfinished() {
             let ledger = past.ledger();
             for (host, purpose) in ledger.plan.hosts_needed_from(ledger.cursor, &inventory) {
                 let Some(entry) = inventory.hosts.get(host) else { continue };

@@ -133,7 +133,7 @@ impl Cluster {
             ));
         };
         self.must_be_same_id(wanted, found.clone())?;
-        self.must_have_heard_seed(&observation)?;
+        self.must_be_meant(&observation)?;
         if let Some(crash) = Obstacle::of_crash(&status.comparison) {
             return Err(refusal(crash));
         }

@@ -14,10 +14,9 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::{Gateway, Means, PortError, PortErrorKind, Ports, RaftProgress};
 use kwdb_scale_core::rows::{Query, RangeRow};
-use kwdb_scale_core::safety::Answer;
 use kwdb_scale_core::topology::{Address, NodeClass, NodeId, RangeId, StoreId};
 
-use super::{Untested, objection};
+use super::{Draft, Gap, Untested, objection};
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -35,14 +34,9 @@ const CALL_DEADLINE: Duration = Duration::from_secs(10);
 const TRANSFER_PER_RANGE: Duration = Duration::from_millis(50);
 
 impl Cluster {
-    /// Adds objections to stopping the nodes in `answer`, unless each of their ranges keeps a quorum of other
-    /// replicas that have caught up. Returns `Some` if the test is skipped, because the call is unsupported
-    /// or denied.
-    pub(super) async fn prove_caught_up(
-        &self,
-        answer: &mut Answer,
-        observation: &Observation,
-    ) -> Option<Untested> {
+    /// Objects to the stop, unless each range of the nodes keeps a quorum of other replicas that have caught up.
+    pub(super) async fn prove_caught_up(&self, draft: &mut Draft<'_>, observation: &Observation) {
+        let answer = &mut draft.answer;
         let stores = LiveStores::new(observation, &answer.nodes);
 
         // Include nodes that seem down. One that has just restarted already counts for quorums before it has
@@ -52,7 +46,7 @@ impl Cluster {
         let is_affected = |range: &&RangeRow| stopping.iter().any(|node| may_have_voter_on(range, node));
         let ranges: Vec<&RangeRow> = all_ranges.filter(is_affected).collect();
         if ranges.is_empty() {
-            return None;
+            return;
         }
 
         match self.find_lag(observation, &stores, &ranges).await {
@@ -67,10 +61,11 @@ impl Cluster {
                 answer.objections.extend(lag.objections());
             }
             Err(ReadFailure::NoSource(why)) => {
-                answer
-                    .evidence
-                    .push(format!("whether the other replicas have caught up was not tested: {why}"));
-                return Some(Untested::CatchingUp);
+                let why = format!("it cannot be tested whether the other replicas have caught up: {why}");
+                let cure = "allow the admin RPC; in a secure cluster that needs root's client certificate, \
+                            client.root.crt, in the directory that certs_dir names; or wait until the node that was \
+                            restarted last has had time to catch up, and add --accept catching_up";
+                draft.leave_untested(Untested::CatchingUp, Gap::lasting(why, cure));
             }
             Err(ReadFailure::Failed(why)) => {
                 let message = format!("whether the other replicas have caught up is unknown: {why}");
@@ -78,7 +73,6 @@ impl Cluster {
                 answer.objections.push(objection(message).cure(cure));
             }
         }
-        None
     }
 
     /// Returns those of `ranges` that would lack a quorum of replicas that have caught up. Ranges without a
@@ -119,7 +113,7 @@ impl Cluster {
 }
 
 enum ReadFailure {
-    /// The ports cannot read it, or are not allowed to. The rest of the answer stands.
+    /// The ports cannot read it, or are not allowed to.
     NoSource(String),
     /// The answer is no.
     Failed(String),

@@ -1,72 +1,76 @@
-//! Finds out whether the disks of a node that was removed as gone may have rows that the cluster lacks.
+//! Finds out whether the disks of a node that has died may have rows that the cluster lacks.
 
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
-use kwdb_scale_core::comparison::{CRASH_CHECK, Comparison, Crash, Effort};
+use kwdb_scale_core::comparison::{CRASH_CHECK, Comparison, Crash};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::safety::{Answer, Question};
+use kwdb_scale_core::safety::Question;
 use kwdb_scale_core::topology::{NodeId, format_node_ids};
 
-use super::{Untested, note_once};
+use super::{Draft, Gap, Untested};
 use crate::cluster::Cluster;
 use crate::history::History;
 use crate::history::row_evidence::Evidence;
-use crate::rows::OnProgress;
 
 const ASK_AGAIN: SignedDuration = SignedDuration::from_mins(1);
 
+/// Whether the answer still lacks a comparison of all rows.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Counting {
+    Needed,
+    Needless,
+}
+
 impl Cluster {
-    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows, and to each for
-    /// which that is unknown for now. If no later try could tell, the rows are `untested`.
+    /// Judges the nodes by the journals, and by the comparison of all `rows` if one was made.
     pub(super) async fn look_for_fuller_copies(
         &self,
-        answer: &mut Answer,
-        untested: &mut Vec<Untested>,
+        draft: &mut Draft<'_>,
         observation: &Observation,
-        on_progress: OnProgress<'_>,
-    ) {
+        counts_after_skip: bool,
+        rows: Option<&Comparison>,
+    ) -> Counting {
         if !observation.has_series() {
-            return;
+            return Counting::Needless;
         }
         let history = match self.history_with_running(observation).await {
             Ok(history) => history,
-            Err(why) if answer.is_yes() => return answer.objections.push(unknown_history_objection(&why)),
-            Err(_) => return,
+            Err(why) => {
+                draft.answer.objections.push(unknown_history_objection(&why));
+                return Counting::Needless;
+            }
         };
 
-        let mut sampled = Vec::new();
-        let mut uncounted = Vec::new();
-        for node in answer.nodes.iter().filter_map(|id| observation.nodes.get(id)) {
+        let mut uncompared = Vec::new();
+        for id in draft.answer.nodes.clone() {
+            let Some(node) = observation.nodes.get(&id) else { continue };
             match Evidence::about(node, &history) {
-                Evidence::None | Evidence::AllAgreed => {}
-                Evidence::Uncounted => uncounted.push(node.id),
-                Evidence::Sampled => sampled.push(node.id),
-                Evidence::SampledAndRunning => answer.objections.push(running_repair_objection(node.id)),
+                Evidence::Vouched => {}
+                Evidence::CountSkipped if !counts_after_skip => {
+                    draft.leave_untested(Untested::Rows, skipped_count(id));
+                }
+                Evidence::CountSkipped | Evidence::Uncompared => uncompared.push(id),
+                Evidence::RepairRuns => draft.answer.objections.push(running_repair_objection(id)),
+                // Equal replicas are needed, but do not prove that this disk has nothing more.
                 Evidence::Short => {
-                    answer.objections.push(fuller_copy_objection(node.id, "its repair found short replicas"));
+                    draft.leave_untested(Untested::Rows, once_short(id));
+                    uncompared.extend(draft.accepts(Untested::Rows).then_some(id));
                 }
             }
         }
+        if uncompared.is_empty() {
+            return Counting::Needless;
+        }
 
-        // A count takes long and can crash a member, which is not worth it for an answer that is no anyway.
-        if !sampled.is_empty()
-            && answer.is_yes()
-            && let Some(crash) = self.crashes_in(&history, Some(observation)).first()
-        {
-            answer.objections.push(earlier_crash_objection(&sampled, crash));
+        if let Some(rows) = rows {
+            judge_comparison(draft, &uncompared, rows, observation);
+        } else if let Some(crash) = self.crashes_in(&history, Some(observation)).first() {
+            draft.answer.objections.push(earlier_crash_objection(&uncompared, crash));
+        } else {
+            return Counting::Needed;
         }
-        if !sampled.is_empty() && answer.is_yes() {
-            let rows = self.compare_rows_with(observation, Effort::Proof, None, on_progress).await;
-            judge_comparison(answer, untested, &sampled, &rows, observation);
-        }
-        if !uncounted.is_empty() && answer.is_yes() {
-            let why = format!(
-                "no journal shows a count of rows for the removal of {}",
-                format_node_ids(&uncounted)
-            );
-            note_untested_rows(answer, untested, &why);
-        }
+        Counting::Needless
     }
 
     async fn history_with_running(&self, observation: &Observation) -> Result<History, String> {
@@ -76,27 +80,18 @@ impl Cluster {
     }
 }
 
-/// `rows` is the comparison of all ranges after the repair of the `nodes`.
-fn judge_comparison(
-    answer: &mut Answer,
-    untested: &mut Vec<Untested>,
-    nodes: &[NodeId],
-    rows: &Comparison,
-    observation: &Observation,
-) {
+fn judge_comparison(draft: &mut Draft<'_>, nodes: &[NodeId], rows: &Comparison, observation: &Observation) {
+    let answer = &mut draft.answer;
     answer.evidence.push(rows.to_string());
 
     if let Some(replica) = rows.short.iter().chain(&rows.suspected).next() {
-        for node in nodes {
-            let objection = fuller_copy_objection(*node, "the remaining replicas differ");
-            answer.objections.push(objection.evidence(replica.to_string()));
-        }
+        answer.objections.push(fuller_copy_objection(nodes).evidence(replica.to_string()));
     } else if rows.may_reach_more_later() {
         let mut objection = incomplete_comparison_objection(nodes, rows);
         objection.evidence.extend(describe_members_that_are_down(observation));
         answer.objections.push(objection);
     } else if !rows.are_all_equal() {
-        note_untested_rows(answer, untested, "not all rows can be compared in this cluster");
+        draft.leave_untested(Untested::Rows, incomparable_rows(nodes));
     }
 }
 
@@ -105,12 +100,36 @@ fn describe_members_that_are_down(observation: &Observation) -> impl Iterator<It
     members.filter(|node| node.is_healthy() == Fact::Known(false)).map(|node| format!("{} is down", node.id))
 }
 
-fn note_untested_rows(answer: &mut Answer, untested: &mut Vec<Untested>, why: &str) {
-    note_once(untested, Untested::Rows);
-    answer.evidence.push(format!(
-        "{why}, so it is unknown whether these disks have rows that the cluster lacks; keep them unless status \
-         --rows exits with 0"
-    ));
+fn skipped_count(node: NodeId) -> Gap {
+    let id = node.0;
+    Gap::lasting(
+        format!("it is unknown whether {node} has rows that the cluster lacks, because its repair has counted none"),
+        format!("count them now: kwscale safe-to-wipe {id} --count-rows; or {}", advice_to_accept(&[node])),
+    )
+}
+
+fn once_short(node: NodeId) -> Gap {
+    Gap::lasting(
+        format!("{node} may have the best copy of time-series rows, because its removal has found short replicas"),
+        format!("make the replicas equal with kwscale rewrite-rows; then {}", advice_to_accept(&[node])),
+    )
+}
+
+fn incomparable_rows(nodes: &[NodeId]) -> Gap {
+    let why = format!(
+        "it is unknown whether the disks of {} have rows that the cluster lacks, because not all rows can be compared in \
+         this cluster",
+        format_node_ids(nodes)
+    );
+    Gap::lasting(why, advice_to_accept(nodes))
+}
+
+fn advice_to_accept(nodes: &[NodeId]) -> String {
+    let ids = Vec::from_iter(nodes.iter().map(|node| node.0.to_string())).join(" ");
+    format!(
+        "check that the cluster has the newest rows, or copy the store, and run kwscale safe-to-wipe {ids} --accept {}",
+        Untested::Rows
+    )
 }
 
 fn incomplete_comparison_objection(nodes: &[NodeId], rows: &Comparison) -> Finding {
@@ -159,13 +178,16 @@ fn running_repair_objection(node: NodeId) -> Finding {
     let message =
         format!("the repair of {node} still runs, and has compared only a sample of the time-series rows");
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
-        .cure("ask again when it has ended; all ranges are then compared")
+        .cure("ask again when it has ended")
         .retry(Retry::After(ASK_AGAIN))
 }
 
-fn fuller_copy_objection(node: NodeId, why: &str) -> Finding {
-    let message = format!("{node} may have the best copy of time-series rows, because {why}");
+fn fuller_copy_objection(nodes: &[NodeId]) -> Finding {
+    let message = format!(
+        "{} may have the best copy of time-series rows, because the remaining replicas differ",
+        format_node_ids(nodes)
+    );
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
-        .cure("check that the cluster has those rows, or copy the store; then wipe it by hand")
+        .cure("keep these disks; make the replicas equal with kwscale rewrite-rows, check the newest rows, and ask again")
         .retry(Retry::NeedsPerson)
 }

@@ -7,6 +7,7 @@ mod caught_up;
 mod fuller_copies;
 mod machine;
 mod stop;
+mod untested;
 mod wipe;
 
 use std::fmt;
@@ -23,9 +24,14 @@ use serde::Serialize;
 
 pub use machine::SharedMachine;
 pub use stop::StopRequest;
+pub use untested::Untested;
+use untested::{Draft, Gap};
+pub use wipe::WipeRequest;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
+
+const SOON: Retry = Retry::After(SignedDuration::from_secs(15));
 
 /// The answer of [`Cluster::ok_to_stop`] or [`Cluster::safe_to_wipe`].
 ///
@@ -44,39 +50,9 @@ pub struct Answer {
     observation: Observation,
 }
 
-/// A test that an [`Answer`] has had to do without. Its evidence says why.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Untested {
-    /// The remaining replicas may not have caught up. [`StopRequest::require_proof`] makes that a no.
-    CatchingUp,
-    /// A stream may be enabled.
-    Streams,
-    /// A process may still use the directories of a node, whose host is not configured.
-    Directories,
-    /// `VACUUM TS DATABASES` may run, because the query for it has failed. [`StopRequest::require_proof`]
-    /// makes that a no.
-    Vacuum,
-    /// The log in a store names another cluster, which may still need it. The login may lead to another site.
-    OtherCluster,
-    /// The disks of a node that died may have time-series rows that the cluster lacks. No comparison has shown
-    /// otherwise: none was made for its removal, or this cluster's rows cannot all be counted.
-    Rows,
-    /// `VACUUM TS DATABASES` may run, because your source of facts does not list the running statements.
-    Statements,
-    /// The answer may be about another site with the same addresses: the host could not ask for its cluster, or no
-    /// seed has answered and the configuration has no `id`.
-    Site,
-}
-
 impl Answer {
-    fn new(answer: CoreAnswer, untested: Vec<Untested>, observation: Observation) -> Self {
-        Self { yes: answer.is_yes(), answer, untested, shared_machine: None, observation }
-    }
-
-    /// Returns the tests that were not possible. After an objection, further tests are neither tried nor
-    /// listed.
+    /// Returns the conditions that could not be tested. A yes lists only those that the request has accepted. After
+    /// a test has failed, further ones are neither tried nor listed.
     pub fn untested(&self) -> &[Untested] {
         &self.untested
     }
@@ -114,22 +90,11 @@ impl fmt::Display for Answer {
     }
 }
 
-fn note_once(untested: &mut Vec<Untested>, test: Untested) {
-    if !untested.contains(&test) {
-        untested.push(test);
-    }
-}
-
 impl Cluster {
-    fn note_unheard_seed(
-        &self,
-        answer: &mut CoreAnswer,
-        untested: &mut Vec<Untested>,
-        observation: &Observation,
-    ) {
-        if let Some(finding) = self.find_unheard_seed(observation) {
-            note_once(untested, Untested::Site);
-            answer.evidence.insert(0, format!("{}; {}", finding.message, finding.cure.unwrap_or_default()));
+    fn test_site(&self, draft: &mut Draft<'_>, observation: &Observation) {
+        if let Some(Finding { message, cure, retry, .. }) = self.find_doubt_about_cluster(observation) {
+            let retry = retry.unwrap_or(Retry::NeedsPerson);
+            draft.leave_untested(Untested::Site, Gap { why: message, cure: cure.unwrap_or_default(), retry });
         }
     }
 
@@ -182,6 +147,5 @@ impl Cluster {
 
 /// Creates an objection to a stop that may pass by itself.
 fn objection(message: String) -> Finding {
-    let retry = Retry::After(SignedDuration::from_secs(15));
-    Finding::new(Question::OkToStop.name(), Severity::Refuse, message).retry(retry)
+    Finding::new(Question::OkToStop.name(), Severity::Refuse, message).retry(SOON)
 }

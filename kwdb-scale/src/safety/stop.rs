@@ -1,5 +1,6 @@
 //! Answers whether nodes may be stopped for a while.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -10,21 +11,23 @@ use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::{FactSource, PortErrorKind};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{Query, RangeKind, Rows};
-use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, ok_to_stop, ok_to_stop_with};
+use kwdb_scale_core::safety::{Question, ok_to_stop, ok_to_stop_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
-use super::{Answer, SharedMachine, Untested, objection};
+use super::{Answer, Draft, Gap, SOON, SharedMachine, Untested, objection};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::identity::greet_member;
 use crate::review::OnWait;
+
+const VACUUM_UNKNOWN: &str = "it is unknown whether a vacuum runs";
 
 /// The nodes that [`Cluster::ok_to_stop`] is asked about, and how long it waits for a yes.
 #[must_use]
 pub struct StopRequest<'a> {
     nodes: Vec<NodeRef>,
     ignores_streams: bool,
-    requires_proof: bool,
+    accepted: BTreeSet<Untested>,
     patience: Duration,
     on_wait: OnWait<'a>,
 }
@@ -36,7 +39,7 @@ impl<'a> StopRequest<'a> {
         Self {
             nodes,
             ignores_streams: false,
-            requires_proof: false,
+            accepted: BTreeSet::new(),
             patience: Duration::ZERO,
             on_wait: Box::new(|_| {}),
         }
@@ -53,10 +56,16 @@ impl<'a> StopRequest<'a> {
         Self { on_wait: Box::new(on_wait), ..self }
     }
 
-    /// Answers no if it cannot be tested whether the other replicas have caught up, or whether a vacuum runs.
-    /// Use it to restart nodes in turn.
+    /// Allows a yes although this condition cannot be tested. If it can, it is still tested.
+    pub fn accept(mut self, condition: Untested) -> Self {
+        self.accepted.insert(condition);
+        self
+    }
+
+    /// Answers no for any condition that cannot be tested. That is the default, so this only takes back what was
+    /// [accepted](Self::accept).
     pub fn require_proof(self) -> Self {
-        Self { requires_proof: true, ..self }
+        Self { accepted: BTreeSet::new(), ..self }
     }
 
     /// Allows a yes although a stream is enabled. Its target will miss rows.
@@ -76,7 +85,7 @@ impl fmt::Debug for StopRequest<'_> {
         f.debug_struct("StopRequest")
             .field("nodes", &self.nodes)
             .field("ignores_streams", &self.ignores_streams)
-            .field("requires_proof", &self.requires_proof)
+            .field("accepted", &self.accepted)
             .field("patience", &self.patience)
             .finish_non_exhaustive()
     }
@@ -85,14 +94,14 @@ impl fmt::Debug for StopRequest<'_> {
 /// # Asking before a reboot
 impl Cluster {
     /// Answers yes if every range can still commit writes when the nodes stop now, no removal needs them, no
-    /// stream is enabled, and no `VACUUM TS DATABASES` is known to run. Before a reboot, also see
+    /// stream is enabled, and no `VACUUM TS DATABASES` runs. Before a reboot, also see
     /// [`Answer::shared_machine`]. Changes nothing and takes no lock, so act on a yes at once, and from one
     /// place only. If idle ranges have lost their leader, this wakes them and waits 10 s for their elections.
     ///
     /// A replica counts towards a quorum only if its leader sees it caught up. That test needs the admin RPC.
-    /// It is skipped with `control = "command-line"`, if the RPC denies the credentials, or if a port of your
+    /// It is impossible with `control = "command-line"`, if the RPC denies the credentials, or if a port of your
     /// own lacks [`raft_progress`](kwdb_scale_core::ports::DecommissionControl::raft_progress).
-    /// [`Answer::untested`] then says so.
+    /// The answer is then no, unless the request [accepts](StopRequest::accept) [`Untested::CatchingUp`].
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -101,7 +110,7 @@ impl Cluster {
     ///
     /// println!("{}", cluster.ok_to_stop(["n2"]).await?);
     ///
-    /// let request = StopRequest::new(["n2"]).patience(Duration::from_secs(600)).require_proof();
+    /// let request = StopRequest::new(["n2"]).patience(Duration::from_secs(600));
     /// if cluster.ok_to_stop(request).await?.is_yes() {
     ///     // Drain and restart n2.
     /// }
@@ -112,12 +121,12 @@ impl Cluster {
     /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is
     /// not configured or has no node.
     pub async fn ok_to_stop<'a>(&self, request: impl Into<StopRequest<'a>>) -> Result<Answer, Error> {
-        let StopRequest { nodes, ignores_streams, requires_proof, patience, mut on_wait } = request.into();
+        let StopRequest { nodes, ignores_streams, accepted, patience, mut on_wait } = request.into();
         let clock = self.ports().clock;
         let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
 
         loop {
-            let objections = match self.ok_to_stop_now(&nodes, ignores_streams, requires_proof).await {
+            let objections = match self.ok_to_stop_now(&nodes, ignores_streams, &accepted).await {
                 result if clock.now() >= until => return result,
                 Ok(answer) if may_become_yes(&answer) => answer.answer.objections,
                 Err(Error::Unreadable(error)) if error.kind().is_transient() => {
@@ -130,55 +139,58 @@ impl Cluster {
         }
     }
 
-    /// Answers whether the nodes `names` may stop now, without retrying. Each further test runs only while
-    /// the answer is yes. With `requires_proof`, the answer is also no if the test for a vacuum or for
-    /// lagging replicas could not run.
     fn ok_to_stop_now<'a>(
         &'a self,
         names: &'a [NodeRef],
         ignores_streams: bool,
-        requires_proof: bool,
+        accepted: &'a BTreeSet<Untested>,
     ) -> BoxFuture<'a, Result<Answer, Error>> {
         Box::pin(async move {
             let observation = self.observe().await?;
             let nodes = self.nodes_in_question(Question::OkToStop, names, &observation)?;
 
-            let mut untested = Vec::new();
-            let mut answer = if ignores_streams {
-                ok_to_stop(&observation, &nodes)
+            let mut draft = if ignores_streams {
+                Draft::new(ok_to_stop(&observation, &nodes), accepted)
             } else {
-                let details = self.details(&observation).await;
-                if details.streams.is_none() {
-                    untested.push(Untested::Streams);
-                }
-                ok_to_stop_with(&observation, &details, &nodes)
+                self.test_quorums_and_streams(&observation, &nodes, accepted).await
             };
 
-            if answer.is_yes() {
-                answer.objections = self.object_to_silent_members(&observation, &nodes).await;
+            if draft.has_passed_all_tests() {
+                draft.answer.objections = self.object_to_silent_members(&observation, &nodes).await;
             }
-            if answer.is_yes() {
-                untested.extend(self.object_to_vacuum(&mut answer, &observation).await);
+            if draft.has_passed_all_tests() {
+                self.prove_caught_up(&mut draft, &observation).await;
             }
-            if requires_proof && untested.contains(&Untested::Vacuum) {
-                let message = "a proof is required, but it is unknown whether a vacuum runs".to_owned();
-                answer.objections.push(objection(message).cure("try again when that can be read"));
+            // This comes last, because a vacuum may begin while the replicas are tested.
+            if draft.has_passed_all_tests() {
+                self.test_vacuum(&mut draft, &observation).await;
             }
-            if answer.is_yes() {
-                untested.extend(self.prove_caught_up(&mut answer, &observation).await);
-            }
-            if requires_proof && untested.contains(&Untested::CatchingUp) {
-                answer.objections.push(missing_proof());
-            }
+            self.test_site(&mut draft, &observation);
 
-            self.note_unheard_seed(&mut answer, &mut untested, &observation);
-
-            let shared_machine = SharedMachine::find(&observation, &nodes, answer.is_yes());
+            let shared_machine = SharedMachine::find(&observation, &nodes, draft.is_yes());
             if let Some(shared) = &shared_machine {
-                answer.evidence.insert(0, shared.to_string());
+                draft.answer.evidence.insert(0, shared.to_string());
             }
-            Ok(Answer { shared_machine, ..Answer::new(answer, untested, observation) })
+            Ok(Answer { shared_machine, ..draft.finish(observation) })
         })
+    }
+
+    async fn test_quorums_and_streams<'a>(
+        &self,
+        observation: &Observation,
+        nodes: &[NodeId],
+        accepted: &'a BTreeSet<Untested>,
+    ) -> Draft<'a> {
+        let details = self.details(observation).await;
+        let mut draft = Draft::new(ok_to_stop_with(observation, &details, nodes), accepted);
+        if details.streams.is_none() {
+            let gap = Gap::lasting(
+                "it is unknown whether a stream is enabled",
+                "let your FactSource answer Query::Streams, or accept streams",
+            );
+            draft.leave_untested(Untested::Streams, gap);
+        }
+        draft
     }
 
     /// Returns an objection for each other member that fails to answer a query. A member that has just died
@@ -190,27 +202,31 @@ impl Cluster {
         objections.into_iter().flatten().collect()
     }
 
-    /// Adds an objection to stopping the nodes of `answer` while `VACUUM TS DATABASES` runs. A node that
-    /// shuts down cannot read a table's descriptor, so its vacuum takes the table for dropped, and erases the
-    /// rows (KWDB's kwdb_resolve.go and ts_vgroup.cpp). Returns the test that is missing if the running
-    /// statements cannot be read.
-    async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) -> Option<Untested> {
+    /// A node that shuts down cannot read a table's descriptor, so a `VACUUM TS DATABASES` takes the table for
+    /// dropped, and erases the rows (KWDB's kwdb_resolve.go and ts_vgroup.cpp).
+    async fn test_vacuum(&self, draft: &mut Draft<'_>, observation: &Observation) {
+        let answer = &mut draft.answer;
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
         let has_series =
             observation.ranges.known().into_iter().flatten().any(|range| range.kind == RangeKind::TimeSeries);
         if !has_series || !answer.nodes.iter().any(may_run) {
-            return None;
+            return;
         }
 
-        let rows = match self.ports().facts.fetch(&observation.gateway, &Query::Statements).await {
-            Ok(statements) => statements.rows,
-            Err(error) => {
-                answer.evidence.push(format!("whether a vacuum runs is unknown: {}", error.chain()));
-                let is_unsupported = error.kind() == PortErrorKind::Unsupported;
-                return Some(if is_unsupported { Untested::Statements } else { Untested::Vacuum });
+        let fetched = self.ports().facts.fetch(&observation.gateway, &Query::Statements).await;
+        let rows = match fetched.map(|statements| statements.rows) {
+            Ok(Rows::Statements(rows)) => rows,
+            Err(error) if error.kind() == PortErrorKind::Unsupported => {
+                let cure = "let your FactSource answer Query::Statements, or accept statements";
+                return draft.leave_untested(Untested::Statements, Gap::lasting(VACUUM_UNKNOWN, cure));
+            }
+            other => {
+                let cause = other.err().map_or("the answer has another form".to_owned(), |error| error.chain());
+                let cure = "try again when the running statements can be read, or add --accept vacuum".to_owned();
+                let gap = Gap { why: format!("{VACUUM_UNKNOWN}: {cause}"), cure, retry: SOON };
+                return draft.leave_untested(Untested::Vacuum, gap);
             }
         };
-        let Rows::Statements(rows) = rows else { return Some(Untested::Vacuum) };
 
         if let Some(row) = rows.iter().find(|row| row.runs_vacuum == Some(true)) {
             let message = format!(
@@ -219,7 +235,6 @@ impl Cluster {
             );
             answer.objections.push(objection(message).cure("wait until that statement has returned"));
         }
-        None
     }
 }
 
@@ -230,14 +245,6 @@ async fn object_if_silent(facts: &dyn FactSource, observation: &Observation, nod
     };
     let cure = "wait 15 s, after which the cluster knows whether it is down, and try again";
     Some(objection(format!("{} does not answer: {why}", node.id)).cure(cure))
-}
-
-fn missing_proof() -> Finding {
-    objection(
-        "a proof is required, but it cannot be tested whether the other replicas have caught up".to_owned(),
-    )
-    .cure("allow the admin RPC, with the client certificate of root in a secure cluster")
-    .retry(Retry::NeedsPerson)
 }
 
 fn may_become_yes(answer: &Answer) -> bool {

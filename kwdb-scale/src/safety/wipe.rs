@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
-use kwdb_scale_core::host_facts::DirectoryUser;
+use kwdb_scale_core::comparison::{Comparison, Effort};
+use kwdb_scale_core::host_facts::{DirectoryUser, HostFacts};
 use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
 use kwdb_scale_core::request::NodeRef;
-use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
+use kwdb_scale_core::safety::{Question, safe_to_wipe_with};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
-use super::{Answer, Untested, note_once};
+use super::fuller_copies::Counting;
+use super::{Answer, Draft, Gap, Untested};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::rows::OnProgress;
@@ -19,15 +21,50 @@ use crate::rows::OnProgress;
 const WATCHDOGS: &str =
     "a watchdog such as cron or monit is not seen, and would make the wiped machine join again";
 
+/// The nodes that [`Cluster::safe_to_wipe`] is asked about.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct WipeRequest {
+    nodes: Vec<NodeRef>,
+    accepted: BTreeSet<Untested>,
+    counts_rows: bool,
+}
+
+impl WipeRequest {
+    /// Creates a request that accepts nothing.
+    pub fn new<N: Into<NodeRef>>(nodes: impl IntoIterator<Item = N>) -> Self {
+        let nodes = nodes.into_iter().map(Into::into).collect();
+        Self { nodes, accepted: BTreeSet::new(), counts_rows: false }
+    }
+
+    /// Allows a yes although this condition cannot be tested. If it can, it is still tested.
+    pub fn accept(mut self, condition: Untested) -> Self {
+        self.accepted.insert(condition);
+        self
+    }
+
+    /// Compares the rows even if the repair of a node was [told to count none](crate::Start::without_counting).
+    pub fn count_rows(self) -> Self {
+        Self { counts_rows: true, ..self }
+    }
+}
+
+impl<T: IntoIterator<Item: Into<NodeRef>>> From<T> for WipeRequest {
+    fn from(nodes: T) -> Self {
+        Self::new(nodes)
+    }
+}
+
 /// # Asking before a wipe
 impl Cluster {
     /// Answers yes if the nodes are removed, the cluster needs nothing on their disks, and their hosts show
     /// that no process uses those. A host's name stands for every node that ever ran there. Changes nothing.
     ///
-    /// The disks of a node that was removed as gone may have time-series rows that the cluster lacks. If its
-    /// repair compared only a sample, this [compares all ranges](Self::compare_rows). **That can take hours, and
-    /// can crash a member whose files are damaged.** The answer is no until that comparison is complete. If none
-    /// can be, or none was made for the removal, a yes has [`Untested::Rows`].
+    /// The disks of a node that has died may have time-series rows that the cluster lacks. Unless a journal
+    /// rules that out, this [compares all ranges](Self::compare_rows). **That can take hours, and can crash a
+    /// member whose files are damaged.** It then repeats the other tests.
+    ///
+    /// A condition that cannot be tested makes the answer no, unless the request [accepts](WipeRequest::accept) it.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -41,11 +78,8 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is
     /// not configured or never had a node.
-    pub async fn safe_to_wipe<N: Into<NodeRef>>(
-        &self,
-        nodes: impl IntoIterator<Item = N>,
-    ) -> Result<Answer, Error> {
-        self.safe_to_wipe_with_progress(nodes, |_, _| {}).await
+    pub async fn safe_to_wipe(&self, request: impl Into<WipeRequest>) -> Result<Answer, Error> {
+        self.safe_to_wipe_with_progress(request, |_, _| {}).await
     }
 
     /// Like [`safe_to_wipe`](Self::safe_to_wipe), and reports the progress of its comparison as
@@ -53,41 +87,59 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`safe_to_wipe`](Self::safe_to_wipe).
-    pub async fn safe_to_wipe_with_progress<N: Into<NodeRef>>(
+    pub async fn safe_to_wipe_with_progress(
         &self,
-        nodes: impl IntoIterator<Item = N>,
+        request: impl Into<WipeRequest>,
         mut on_progress: impl FnMut(usize, usize) + Send,
     ) -> Result<Answer, Error> {
-        let names: Vec<NodeRef> = nodes.into_iter().map(Into::into).collect();
-        self.safe_to_wipe_now(&names, &mut on_progress).await
+        self.answer_about_wipe(&request.into(), &mut on_progress).await
     }
 
-    /// Answers whether the nodes' disks may be wiped: first by the cluster, then by their hosts, and last by
-    /// the journals, which show whether a disk may have rows that the cluster has lost.
-    fn safe_to_wipe_now<'a>(
+    fn answer_about_wipe<'a>(
         &'a self,
-        names: &'a [NodeRef],
+        request: &'a WipeRequest,
         on_progress: OnProgress<'a>,
     ) -> BoxFuture<'a, Result<Answer, Error>> {
         Box::pin(async move {
-            let observation = self.observe().await?;
-            let nodes = self.nodes_in_question(Question::SafeToWipe, names, &observation)?;
+            let mut observation = self.observe().await?;
+            let (mut draft, counting) = self.test_wipe(request, &observation, None).await?;
 
-            let mut answer = safe_to_wipe_with(&observation, &self.details(&observation).await, &nodes);
-            let mut untested = Vec::new();
-            if answer.is_yes() {
-                answer = self.confirm_on_hosts(answer, &mut untested, &observation).await;
+            // A count takes long and can crash a member, which is not worth it for an answer that is no anyway.
+            if counting == Counting::Needed && draft.is_yes() {
+                let rows = self.compare_rows_with(&observation, Effort::Proof, None, on_progress).await;
+
+                // Meanwhile somebody may have taken the host into use again.
+                observation = self.observe().await?;
+                (draft, _) = self.test_wipe(request, &observation, Some(&rows)).await?;
             }
 
-            self.look_for_fuller_copies(&mut answer, &mut untested, &observation, on_progress).await;
-            if answer.is_yes() {
-                answer.evidence.push(WATCHDOGS.to_owned());
+            if draft.is_yes() {
+                draft.answer.evidence.push(WATCHDOGS.to_owned());
             } else {
-                answer.evidence.extend(self.ways_to_ask_for_newest_stores(names, &observation));
+                draft.answer.evidence.extend(self.ways_to_ask_for_newest_stores(&request.nodes, &observation));
             }
-            self.note_unheard_seed(&mut answer, &mut untested, &observation);
-            Ok(Answer::new(answer, untested, observation))
+            Ok(draft.finish(observation))
         })
+    }
+
+    /// Asks the cluster, the hosts and the journals.
+    async fn test_wipe<'a>(
+        &self,
+        request: &'a WipeRequest,
+        observation: &Observation,
+        rows: Option<&Comparison>,
+    ) -> Result<(Draft<'a>, Counting), Error> {
+        let nodes = self.nodes_in_question(Question::SafeToWipe, &request.nodes, observation)?;
+        let answer = safe_to_wipe_with(observation, &self.details(observation).await, &nodes);
+
+        let mut draft = Draft::new(answer, &request.accepted);
+        if draft.has_passed_all_tests() {
+            self.confirm_on_hosts(&mut draft, observation).await;
+        }
+        self.test_site(&mut draft, observation);
+
+        let counting = self.look_for_fuller_copies(&mut draft, observation, request.counts_rows, rows).await;
+        Ok((draft, counting))
     }
 
     /// A host's name stands for all its nodes, because the store of an older one may have been moved aside there.
@@ -109,60 +161,41 @@ impl Cluster {
         names.iter().filter_map(advise).collect()
     }
 
-    /// Asks the hosts of the removed nodes in `answer` whether their disks may be wiped. Adds an objection to
-    /// the wipe if, for example, a node still runs or a process uses its directories. The members cannot
-    /// tell, because a node that is cut off looks down to them.
-    async fn confirm_on_hosts(
-        &self,
-        mut answer: CoreAnswer,
-        untested: &mut Vec<Untested>,
-        observation: &Observation,
-    ) -> CoreAnswer {
+    /// The members cannot tell whether a node still runs, because one that is cut off looks down to them.
+    async fn confirm_on_hosts(&self, draft: &mut Draft<'_>, observation: &Observation) {
         let inventory = self.inventory();
         let via =
             observation.of_class(NodeClass::Member).find_map(|node| observation.gateway_of(node, &inventory));
         let Some(via) = via else {
-            answer.objections.push(no_member_address_objection());
-            return answer;
+            return draft.answer.objections.push(no_member_address_objection());
         };
         let lifecycle = self.ports_of(observation).lifecycle;
         let hosts = HostMap::new(observation, &inventory);
 
         let mut inspected = BTreeSet::new();
-        for id in answer.nodes.clone() {
+        for id in draft.answer.nodes.clone() {
             let node = observation.nodes.get(&id);
             let address = node.and_then(|node| node.address.known());
             let host = node.and_then(|node| hosts.host_of(node));
             let Some((address, host)) = address.zip(host) else {
-                note_once(untested, Untested::Directories);
-                answer.evidence.push(format!(
-                    "no host is configured for {id}: it is unknown whether a process still uses its data \
-                     directories"
-                ));
+                draft.leave_untested(Untested::Directories, unconfigured_host(id));
                 continue;
             };
 
             let facts = match lifecycle.inspect(host).await {
                 Ok(facts) => facts,
                 Err(error) => {
-                    answer = with_failure(answer, id, host, &error);
+                    draft.leave_untested(Untested::Directories, silent_host(id, host, &error));
                     continue;
                 }
             };
             if let Some(mismatch) = Mismatch::find(observation, &facts, address) {
-                answer.objections.push(other_machine_objection(&mismatch));
+                draft.answer.objections.push(other_machine_objection(&mismatch));
                 continue;
-            }
-            if observation.describe_foreign_log(&facts).is_some() {
-                note_once(untested, Untested::OtherCluster);
             }
             let is_first_node_of_host = inspected.insert(host);
             if is_first_node_of_host {
-                if let Some(why) = Observation::describe_unproven_site(&facts) {
-                    note_once(untested, Untested::Site);
-                    answer.evidence.push(why);
-                }
-                answer = answer.with_directories(observation, &facts);
+                judge_directories(draft, observation, &facts);
             }
 
             // `users` are the processes that use the directories, and `with_directories` has reported any
@@ -179,31 +212,48 @@ impl Cluster {
                 via: via.clone(),
                 deadline: self.policy().act_deadline.unsigned_abs(),
             };
-            let process = match lifecycle.process(&node).await {
-                Ok(process) => process,
-                Err(error) => {
-                    answer = with_failure(answer, id, host, &error);
-                    continue;
-                }
-            };
-
-            // If the host cannot see every process, `Stopped` proves nothing. `with_directories` has already
-            // objected to that.
-            if process == ProcessState::Stopped && facts.users.known().is_none() {
-                continue;
+            match lifecycle.process(&node).await {
+                // If the host cannot see every process, that proves nothing. `with_directories` has objected to it.
+                Ok(ProcessState::Stopped) if facts.users.known().is_none() => {}
+                Ok(process) => draft.answer = draft.answer.clone().with_process(id, host, process),
+                Err(error) => draft.leave_untested(Untested::Directories, silent_host(id, host, &error)),
             }
-            answer = answer.with_process(id, host, process);
         }
-        answer
     }
 }
 
-fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortError) -> CoreAnswer {
-    let mut answer = answer.with_process(node, host, ProcessState::Unknown);
-    if let Some(objection) = answer.objections.last_mut() {
-        objection.evidence.push(error.chain());
+fn judge_directories(draft: &mut Draft<'_>, observation: &Observation, facts: &HostFacts) {
+    draft.answer = draft.answer.clone().with_directories(observation, facts);
+
+    if let Some(why) = observation.describe_foreign_log(facts) {
+        let cure = "check that the login leads to the right site, and ask safe-to-wipe with the configuration of \
+                    that cluster; if it no longer needs this store, add --accept other_cluster";
+        draft.leave_untested(Untested::OtherCluster, Gap::lasting(why, cure));
     }
-    answer
+    if let Some(why) = observation.describe_unproven_site(facts) {
+        let cure = "let the host's kwbase reach a member; or check yourself that it is the right machine, and add \
+                    --accept site";
+        draft.leave_untested(Untested::Site, Gap::lasting(why, cure));
+    }
+}
+
+fn unconfigured_host(node: NodeId) -> Gap {
+    Gap::lasting(
+        format!("no host is configured for {node}: it is unknown whether a process still uses its data directories"),
+        format!("add its [[host]] table; {}", advice_for_a_dead_machine(node)),
+    )
+}
+
+fn silent_host(node: NodeId, host: &HostName, error: &PortError) -> Gap {
+    Gap {
+        why: format!("cannot determine if {node} is still running on host {host}: {}", error.chain()),
+        cure: format!("make the host reachable; {}", advice_for_a_dead_machine(node)),
+        retry: Retry::WhenFactChanges(format!("process of {node}")),
+    }
+}
+
+fn advice_for_a_dead_machine(node: NodeId) -> String {
+    format!("if the machine is off for good, run kwscale safe-to-wipe {} --accept {}", node.0, Untested::Directories)
 }
 
 /// Objects to a wipe because the machine that has answered for a host may not be the node's.

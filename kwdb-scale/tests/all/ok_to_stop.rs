@@ -117,17 +117,16 @@ async fn node_that_is_down_is_not_asked() {
 }
 
 #[tokio::test]
-async fn answer_says_if_catching_up_cannot_be_tested() {
+async fn answer_is_no_if_catching_up_cannot_be_tested() {
     let world = n3_lags_on_five_ranges(RangeKind::Relational);
 
-    // n3 lags, but the answer is yes: without the ranges' status, nothing shows that.
     for answer in [
         ask_to_stop_n2_through(&world, world.control().without_status()).await,
         ask_while_range_status_fails(&world, Which::All, PortErrorKind::Denied).await,
         ask_while_range_status_fails(&world, Which::All, PortErrorKind::Authentication).await,
     ] {
-        assert!(answer.is_yes(), "{answer}");
-        assert!(answer.to_string().contains("caught up was not tested"), "{answer}");
+        assert!(!answer.is_yes(), "{answer}");
+        assert!(answer.to_string().contains("--accept catching_up"), "{answer}");
         assert_eq!(answer.untested(), [Untested::CatchingUp]);
     }
 }
@@ -192,13 +191,10 @@ async fn answer_is_no_for_a_node_that_seems_down_but_keeps_ranges_writable() {
     assert!(!answer.is_yes(), "{answer}");
 }
 
-/// With `require_proof`, anything that cannot be tested makes the answer no. Waiting would not help, so
-/// `on_wait` is never called.
 #[tokio::test]
-async fn required_proof_that_is_impossible_means_no_at_once() {
+async fn test_that_is_impossible_means_no_at_once_unless_it_is_accepted() {
     let world = World::started(3);
-    let request =
-        || StopRequest::new(["n2"]).require_proof().patience(PATIENCE).on_wait(|why| panic!("{why:?}"));
+    let request = || StopRequest::new(["n2"]).patience(PATIENCE).on_wait(|why| panic!("{why:?}"));
     assert!(Cluster::simulated(&world).ok_to_stop(request()).await.unwrap().is_yes());
 
     // This port cannot read the status of ranges, so it is unknown whether their replicas have caught up.
@@ -208,6 +204,19 @@ async fn required_proof_that_is_impossible_means_no_at_once() {
     let json = serde_json::to_value(&answer).unwrap();
     assert_eq!(json.get("yes"), Some(&false.into()));
     assert_eq!(json.get("untested"), Some(&["catching_up"].into()));
+
+    for (accepted, is_yes) in [(Untested::Vacuum, false), (Untested::CatchingUp, true)] {
+        let answer = cluster.ok_to_stop(request().accept(accepted)).await.unwrap();
+        assert_eq!((answer.is_yes(), answer.untested()), (is_yes, &[Untested::CatchingUp][..]));
+    }
+}
+
+#[tokio::test]
+async fn accepted_condition_is_still_tested_if_it_can_be() {
+    let world = n3_lags_on_five_ranges(RangeKind::Relational);
+    let request = StopRequest::new(["n2"]).accept(Untested::CatchingUp);
+
+    assert!(!Cluster::simulated(&world).ok_to_stop(request).await.unwrap().is_yes());
 }
 
 #[tokio::test]
@@ -318,29 +327,22 @@ async fn cluster_whose_query_for_a_vacuum_fails(kind: PortErrorKind) -> Cluster 
     ClusterBuilder::simulated(&world).ports(hide).build().await.unwrap()
 }
 
-/// No node may stop during a manual `VACUUM`, so `ok_to_stop` looks for one.
-#[tokio::test]
-async fn yes_is_unproven_if_the_query_for_a_vacuum_times_out() {
-    let cluster = cluster_whose_query_for_a_vacuum_fails(PortErrorKind::Deadline).await;
+#[tokio::test(start_paused = true)]
+async fn failed_query_for_a_vacuum_is_a_no_and_is_waited_for_only_if_it_can_recover() {
+    for (kind, condition, is_waited_for) in [
+        (PortErrorKind::Deadline, Untested::Vacuum, true),
+        (PortErrorKind::Unsupported, Untested::Statements, false),
+    ] {
+        let cluster = cluster_whose_query_for_a_vacuum_fails(kind).await;
 
-    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
-    assert!(answer.is_yes());
-    assert_eq!(answer.untested(), [Untested::Vacuum]);
+        let mut has_waited = false;
+        let request = StopRequest::new(["n2"]).patience(PATIENCE).on_wait(|_| has_waited = true);
+        let answer = cluster.ok_to_stop(request).await.unwrap();
+        assert_eq!((answer.is_yes(), answer.untested()), (false, &[condition][..]));
+        assert_eq!(has_waited, is_waited_for);
 
-    let with_proof = StopRequest::new(["n2"]).require_proof();
-    assert!(!cluster.ok_to_stop(with_proof).await.unwrap().is_yes());
-}
-
-#[tokio::test]
-async fn yes_counts_as_proven_if_the_query_for_a_vacuum_is_unsupported() {
-    let cluster = cluster_whose_query_for_a_vacuum_fails(PortErrorKind::Unsupported).await;
-
-    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
-    assert!(answer.is_yes());
-    assert_eq!(serde_json::json!(answer.untested()), serde_json::json!(["statements"]));
-
-    let with_proof = StopRequest::new(["n2"]).require_proof();
-    assert!(cluster.ok_to_stop(with_proof).await.unwrap().is_yes());
+        assert!(cluster.ok_to_stop(StopRequest::new(["n2"]).accept(condition)).await.unwrap().is_yes());
+    }
 }
 
 #[tokio::test]

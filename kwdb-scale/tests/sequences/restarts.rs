@@ -16,7 +16,7 @@ const DOWNTIME: Duration = Duration::from_secs(15);
 impl Scene {
     pub(crate) async fn restart_in_turn(&self, operator: Operator, nodes: &[NodeId]) -> Checked {
         for &node in nodes {
-            let request = StopRequest::new([node]).patience(PATIENCE).require_proof();
+            let request = StopRequest::new([node]).patience(PATIENCE);
             let answer = self.cluster(operator).ok_to_stop(request).await;
             if !answer.is_ok_and(|answer| answer.is_yes()) {
                 return Ok(());

@@ -28,7 +28,7 @@ const EXAMPLES: &[&str] = &[
     "rewrite-rows --trust n1,n2",
     "rewrite-rows --from 2027-01-02T03:00Z --yes",
     "show plan.json",
-    "ok-to-stop n2 --wait 10m --require-proof",
+    "ok-to-stop n2 --wait 10m",
     "safe-to-wipe n4",
     "hosts n1 n2",
     "observe -o observation.json",

@@ -15,6 +15,7 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, FromArgMatches as _, Parser, Subcommand};
+use kwdb_scale::Untested;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::terminal::Format;
@@ -156,8 +157,11 @@ pub(crate) enum Command {
         /// Wait up to this time (30s, 10m, 1h) for a yes.
         #[arg(long, value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
         wait: Option<SignedDuration>,
-        /// Answer no if it cannot be tested whether the other replicas have caught up.
-        #[arg(long)]
+        /// Allow a yes although this condition cannot be tested. The answer gives its name.
+        #[arg(long, value_name = "CONDITION", value_delimiter = ',')]
+        accept: Vec<Untested>,
+        /// Answer no for any condition that cannot be tested. That is the default.
+        #[arg(long, conflicts_with = "accept")]
         require_proof: bool,
         /// Answer yes although a stream is enabled. Its target will miss rows.
         #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
@@ -168,6 +172,12 @@ pub(crate) enum Command {
         /// Node ids or host names.
         #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
         nodes: Vec<String>,
+        /// Allow a yes although this condition cannot be tested. The answer gives its name.
+        #[arg(long, value_name = "CONDITION", value_delimiter = ',')]
+        accept: Vec<Untested>,
+        /// Compare the time-series rows even if the node's repair had --skip-row-count.
+        #[arg(long)]
+        count_rows: bool,
     },
     /// Inspect hosts: system, installation, processes, disks, limits, clock and certificates.
     Hosts {

@@ -1,9 +1,8 @@
 //! `ok-to-stop` and `safe-to-wipe`: answer yes or no, with evidence.
 
 use jiff::SignedDuration;
-use kwdb_scale::{Answer, Cluster, StopRequest};
+use kwdb_scale::{Answer, Cluster, StopRequest, Untested, WipeRequest};
 use serde::Serialize;
-use serde_json::json;
 
 use super::plan::report_waiting;
 use super::rows::report_progress;
@@ -26,24 +25,38 @@ pub(crate) async fn ok_to_stop(
     nodes: &[String],
     wait: Option<SignedDuration>,
     ignores_streams: bool,
-    requires_proof: bool,
+    accepted: &[Untested],
 ) -> Result<Exit, Failure> {
     let patience = wait.unwrap_or_default().unsigned_abs();
     let mut request = StopRequest::new(nodes).patience(patience).on_wait(report_waiting(ui));
     if ignores_streams {
         request = request.ignore_streams();
     }
-    if requires_proof {
-        request = request.require_proof();
+    for condition in accepted {
+        request = request.accept(*condition);
     }
 
     let cluster = open(global).await?;
     print_answer(ui, &cluster, &cluster.ok_to_stop(request).await?)
 }
 
-pub(crate) async fn safe_to_wipe(ui: &Ui, global: &Global, nodes: &[String]) -> Result<Exit, Failure> {
+pub(crate) async fn safe_to_wipe(
+    ui: &Ui,
+    global: &Global,
+    nodes: &[String],
+    accepted: &[Untested],
+    counts_rows: bool,
+) -> Result<Exit, Failure> {
+    let mut request = WipeRequest::new(nodes);
+    if counts_rows {
+        request = request.count_rows();
+    }
+    for condition in accepted {
+        request = request.accept(*condition);
+    }
+
     let cluster = open(global).await?;
-    print_answer(ui, &cluster, &cluster.safe_to_wipe_with_progress(nodes, report_progress(ui)).await?)
+    print_answer(ui, &cluster, &cluster.safe_to_wipe_with_progress(request, report_progress(ui)).await?)
 }
 
 fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Failure> {
@@ -54,10 +67,6 @@ fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Fai
         let names =
             ui.stdout_size().map(|_| Names::from_observation(answer.observation(), &cluster.inventory()));
         ui.show(screen::answer(answer, &names.unwrap_or_default()));
-        if answer.is_yes() && !answer.untested().is_empty() {
-            let names = answer.untested().iter().filter_map(|test| Some(json!(test).as_str()?.to_owned()));
-            ui.say(format_args!("untested: {}; the lines above say why", Vec::from_iter(names).join(", ")));
-        }
     }
     Ok(if answer.is_yes() { Exit::Done } else { Exit::Refused })
 }

@@ -236,6 +236,7 @@ const SLOW: &[Entry] = &[
     ),
     sim_only(
         "neighbours_repair_once_the_other_is_paused",
+        neighbours::seed_that_leads_to_another_cluster_than_the_journals_is_refused,
         neighbours::repair_runs_once_the_other_site_is_paused,
         "it holds one cluster for many commands",
     ),

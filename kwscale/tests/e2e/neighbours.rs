@@ -95,6 +95,7 @@ pub(crate) fn site_that_is_off_never_leads_to_the_other(case: &Case) {
             assert_eq!([&status["cluster_id"], &status["last"]["cluster_id"]], [&site.id; 2]);
         }
     }
+    north.lab.kwscale_with(&north.files[1], &["plan", "scale-in", "2"]).exit(REFUSED).says(&["id-missing", &south.id]);
     north.run(&["safe-to-wipe", "4"]).exit(REFUSED).says(&[&south.id, "has last had a node"]);
 
     north.switch_off(&["n1", "n2", "n3", "n5"]);
@@ -115,6 +116,17 @@ pub(crate) fn site_that_is_off_never_leads_to_the_other(case: &Case) {
     case.paste(&format!("kill -9 $(cat {})", south.lab.inside("nodes/n5/pid").display())).exit(0);
     south.assert_cannot_be_read("last operation: scale-out", "(node 4)");
     assert!(is_north_whole());
+}
+
+pub(crate) fn seed_that_leads_to_another_cluster_than_the_journals_is_refused(case: &Case) {
+    let folder = tempfile::tempdir().unwrap();
+    let [north, south] = ["north", "south"].map(|label| Site::new(case, label, folder.path()));
+    north.change(&["scale-out", "n5", "--no-await-balance"]);
+    north.edit(|text| text.replace("seeds = []", &format!("seeds = [\"{}\"]", south.lab.listen_addr("n1"))));
+
+    for command in [&["plan", "scale-in", "4"][..], &["ok-to-stop", "4"]] {
+        north.lab.kwscale_with(&north.files[1], command).exit(REFUSED).says(&[&north.id, "put the id"]);
+    }
 }
 
 pub(crate) fn repair_runs_once_the_other_site_is_paused(case: &Case) {

@@ -276,7 +276,7 @@ fn removal_waits_for_proof_from_the_host(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["resume", "--yes"])
         .exit(STOPPED)
         .says(&["proof that the process of n4 (node 4) has ended", "host n4"]);
-    let unknown = "cannot determine if node 4 is still running: host n4 does not report it";
+    let unknown = "cannot determine if node 4 is still running";
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(REFUSED).says(&[unknown]);
 
     on(lab, "n3", &["ip", "addr", "del", &network, "dev", "eth0"]);

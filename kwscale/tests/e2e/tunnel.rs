@@ -64,8 +64,9 @@ pub(crate) fn dead_tunnel_refuses_changes_until_the_cluster_is_confirmed(case: &
         lab.kwscale_with(&file, change).exit(REFUSED).says(&[&dead_seed, "put the id"]);
     }
     lab.kwscale_with(&file, &["status"]).exit(0).says(&["seed-unheard"]);
-    let answer =
-        lab.kwscale_with(&file, &["ok-to-stop", "n4", "--wait", "2m", "--format", "json"]).exit(0).json();
+    lab.kwscale_with(&file, &["ok-to-stop", "n4"]).exit(REFUSED).says(&["put the id"]);
+    let accepting = ["ok-to-stop", "n4", "--wait", "2m", "--accept", "site", "--format", "json"];
+    let answer = lab.kwscale_with(&file, &accepting).exit(0).json();
     assert!(answer["untested"].as_array().unwrap().contains(&"site".into()), "{answer}");
 
     let with_id =

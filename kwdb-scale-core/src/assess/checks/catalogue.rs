@@ -959,7 +959,7 @@ static CATALOGUE: &[Check] = &[
     },
     Check {
         name: Mismatch::FOREIGN_LOG_CHECK,
-        what: "the log in a store that the plan deletes names no other cluster; only a warning if it is moved aside",
+        what: "a store that the plan deletes is this cluster's, by its log or its host; only a warning if it is moved aside",
         source: "KWDB's clog.go",
         severities: Severities { scale_out: REFUSE, scale_in: NO, replace: REFUSE, nothing: NO },
         repair: Warns,
@@ -2132,6 +2132,17 @@ static CATALOGUE: &[Check] = &[
         when: &[Plan, Start, Status],
         subject: None,
         run: configuration::check_seed_heard,
+    },
+    Check {
+        name: crate::details::MISSING_ID_CHECK,
+        what: "without an `id`: the journals name no other cluster than the one that answers",
+        source: "a seed can lead to another cluster, after a typo or a change of DNS",
+        severities: Severities { scale_out: REFUSE, scale_in: REFUSE, replace: REFUSE, nothing: WARN },
+        repair: Refuses(WrongTarget),
+        inputs: &[Cluster, Configuration],
+        when: &[Plan, Start, Status],
+        subject: None,
+        run: configuration::check_id_needless,
     },
     Check {
         name: "journals-shared",

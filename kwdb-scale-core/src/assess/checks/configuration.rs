@@ -47,6 +47,20 @@ pub(super) fn check_seed_heard(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure).after_secs(10)]
 }
 
+pub(super) fn check_id_needless(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(cluster) = cx.obs.cluster_id.known() else { return Vec::new() };
+    let Some(configuration) = cx.configuration().filter(|found| !found.rivals.is_empty()) else {
+        return Vec::new();
+    };
+
+    let message = format!(
+        "the configuration has no id, and its addresses lead to cluster {cluster}, but it has journals of cluster {}",
+        super::subjects::comma_separated(&configuration.rivals)
+    );
+    let cure = "check the seeds, and put the id of the cluster that you mean into [cluster]";
+    vec![Problem::new(message).cure(cure).warn_if(cx.is_repair() && configuration.is_confirmed_by_journals)]
+}
+
 pub(super) fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {
     let Some(configuration) = cx.configuration().filter(|found| !found.neighbours.is_empty()) else {
         return Vec::new();

@@ -11,7 +11,7 @@ use crate::assess::safety::{
     safe_to_move, taken_hosts,
 };
 use crate::assess::{Choice, Context, Finding, Retry};
-use crate::comparison::Effort;
+use crate::comparison::{Comparison, Effort};
 use crate::fact::Fact;
 use crate::host_facts::{
     DirectoryUse, FileSystem, HostFacts, Owner, START_MODE, StoreContent, StoreFacts, first_names,
@@ -440,21 +440,26 @@ fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> V
     found
 }
 
+const MOVE_ASIDE_AND_ASK: &str =
+    "move its store aside with --wipe-old-data, and delete that once safe-to-wipe says yes for the node";
+
 /// A change that compares all ranges before its first step finds a difference by itself.
 fn fuller_copy_obstacle(cx: &Context<'_>, node: NodeId) -> Option<(String, &'static str)> {
     if !cx.obs.has_series() {
         return None;
     }
-    let compares_all = Effort::for_plan(&cx.request.operation).precedes_proof();
+    let has_lasting_gap = |rows: &Comparison| !rows.not_compared.is_empty() && !rows.may_reach_more_later();
+    let compares_all = Effort::for_plan(&cx.request.operation).precedes_proof()
+        && !cx.details.rows.as_ref().is_some_and(has_lasting_gap);
 
     let why = if cx.details.fuller_copies.contains(&node) {
-        "its repair found short replicas"
+        "its removal has found short replicas"
     } else if cx.details.uncompared.contains(&node) && !compares_all {
         "neither its removal nor this change compares all of them"
     } else {
         return None;
     };
-    Some((format!("{node} may have the best copy of time-series rows, because {why}"), KEEP_LAST_COPY))
+    Some((format!("{node} may have the best copy of time-series rows, because {why}"), MOVE_ASIDE_AND_ASK))
 }
 
 fn move_obstacle(cx: &Context<'_>, host: &HostName, store: &StoreFacts) -> Option<(String, &'static str)> {
@@ -476,15 +481,18 @@ fn move_obstacle(cx: &Context<'_>, host: &HostName, store: &StoreFacts) -> Optio
     Some((message, "let commands run as root there (sudo), or move it by hand"))
 }
 
-/// Returns `true` if the entry `name` of a store is not one of KWDB's files. Always `false` in a separate
-/// time-series directory, whose file names are not documented.
+/// Returns `true` if the entry `name` of a store, or of a separate time-series directory, is not one of KWDB's files.
 pub(crate) fn is_foreign(obs: &Observation, host: &HostName, path: &str, name: &str) -> bool {
     let machine = obs.hosts.get(host).and_then(Fact::known).and_then(|facts| facts.machine.as_deref());
-    let is_series = machine.is_some_and(|machine| {
-        let mut all = machine.file_systems.iter();
-        all.any(|f| f.directory == path && f.purpose == DirectoryUse::TimeSeries)
-    });
-    !is_series && !is_of_a_store(name)
+    let is_used_for = |purpose| {
+        let mut all = machine.iter().flat_map(|machine| &machine.file_systems);
+        all.any(|found| found.directory == path && found.purpose == purpose)
+    };
+
+    if is_used_for(DirectoryUse::TimeSeries) && !is_used_for(DirectoryUse::Store) {
+        return !matches!(name, "tsdb" | "lost+found");
+    }
+    !is_of_a_store(name)
 }
 
 /// Returns `true` if a store is known to be a mount point. If that is unknown, the command that moves the
@@ -558,9 +566,13 @@ pub(super) fn report_foreign_logs(cx: &Context<'_>) -> Vec<Problem> {
     let cleared = joining(cx)
         .into_iter()
         .filter(|(host, _)| OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some());
-    let messages = cleared.filter_map(|(_, facts)| cx.obs.describe_foreign_log(facts));
-
     let is_deleted = cx.request.options.old_data == OldData::Delete;
+    let describe_doubt = |facts| {
+        let unproven_site = cx.obs.describe_unproven_site(facts).filter(|_| is_deleted);
+        cx.obs.describe_foreign_log(facts).or(unproven_site)
+    };
+    let messages = cleared.filter_map(|(_, facts)| describe_doubt(facts));
+
     let cure = if is_deleted {
         "check that the host is the machine that you mean, or move the data aside with --wipe-old-data"
     } else {

@@ -71,8 +71,7 @@ impl Answer {
             ProcessState::Stopped => self.evidence.push(format!("{node} is not running on host {host}")),
             ProcessState::Unknown => self.add_objection(
                 format!("cannot determine if {node} is still running: host {host} does not report it"),
-                "make the host reachable; if it is gone for good, remove it from the configuration and \
-                 try again",
+                "make the host reachable, and try again",
                 Retry::WhenFactChanges(fact),
             ),
         }
@@ -84,12 +83,6 @@ impl Answer {
     #[must_use]
     pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
         let mut answer = self.with_users(observation, host);
-        if let Some(foreign) = observation.describe_foreign_log(host) {
-            answer
-                .evidence
-                .insert(0, format!("warning: {foreign}, which may still need it; before you wipe or disable anything there, check \
-                     that the login leads to the right site"));
-        }
         for (path, why_unknown) in host.exports() {
             let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
             answer.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);

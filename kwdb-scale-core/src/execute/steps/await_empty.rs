@@ -17,6 +17,7 @@ use crate::execute::moves::nudge::Moving;
 use crate::execute::state::State;
 use crate::execute::state::work::Emptying;
 use crate::fact::Fact;
+use crate::journal::Record;
 use crate::request::Pace;
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
@@ -76,7 +77,22 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -
     }
 
     let verdict = decide_emptying(ctx, work, nodes);
-    guarding::hold_until_over(ctx, &work.errands, verdict)
+    let verdict = guarding::hold_until_over(ctx, &work.errands, verdict);
+    if matches!(verdict, Verdict::Done(_)) {
+        record_emptied_alive(ctx, nodes);
+    }
+    verdict
+}
+
+/// A node that was down or has restarted meanwhile may still have rows that its successors lack.
+fn record_emptied_alive(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
+    let plan = ctx.plan();
+    for node in nodes.iter().filter_map(|id| ctx.obs.nodes.get(id)) {
+        let Some(planned) = plan.leaving(node.id) else { continue };
+        if node.is_available == Fact::Known(true) && node.started_at == Fact::Known(planned.started_at) {
+            ctx.records.push(Record::EmptiedAlive { node: node.id, started_at: planned.started_at });
+        }
+    }
 }
 
 /// Nudges the ranges that still have a replica on the leaving `nodes`, and counts those replicas. Is done

@@ -397,6 +397,7 @@ pub(super) fn sample_records() -> Vec<Record> {
         Record::Suspending { since: now() },
         Record::Continued,
         Record::GaveWay,
+        Record::EmptiedAlive { node: NodeId(4), started_at: jiff::Timestamp::UNIX_EPOCH },
         Record::CountsSkipped,
         Record::BalancingHeld,
         Record::DataSafe,

@@ -213,17 +213,14 @@ impl<'a> Sites<'a> {
         // A machine of a retired cluster may be reused.
         self.north
             .root("db4", &format!("echo '[config] clusterID: {SOUTH}' >>/var/lib/kaiwudb/logs/kwbase.log"));
-        self.run(Astray::Nothing, "safe-to-wipe db4 --format json").exit(0).says(&[
-            SOUTH,
-            "other_cluster",
-            "watchdog",
-        ]);
+        self.run(Astray::Nothing, "safe-to-wipe db4").exit(REFUSED).says(&[SOUTH, "--accept other_cluster"]);
+        self.run(Astray::Nothing, "safe-to-wipe db4 --accept other_cluster").exit(0).says(&[SOUTH, "watchdog"]);
         self.run(Astray::Nothing, &format!("plan {change}"))
             .exit(REFUSED)
             .says(&["--accept old-data-cluster"]);
         self.run(Astray::Nothing, &format!("plan {change} --accept old-data-cluster"))
             .exit(0)
-            .says(&[SOUTH, "whose log names another cluster"]);
+            .says(&[SOUTH, "may be that of another cluster"]);
     }
 
     fn try_to_repair(&self) {
