@@ -4,3 +4,4 @@ pub(crate) mod name;
 pub(crate) mod port_error;
 pub(crate) mod quote;
 pub(crate) mod time;
+pub(crate) mod yaml;

@@ -2,8 +2,8 @@
 //! or rights.
 
 use super::items::{Mount, Port};
-use super::yaml::{Fault, Field, Node, Value};
 use super::{CERTS, Compose, LIMITS, STORE, TIME_ZONE_MOUNT};
+use crate::util::yaml::{Fault, Field, Node, Value};
 
 /// Returns a fault for each part of the model's Compose file that `--install` cannot copy, such as a second
 /// service or a top-level `networks` section. The start command is checked elsewhere.

@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use super::items::{Mount, Port, command_line};
-use super::yaml::{Fault, Field, Node};
 use super::{CERTS, CONTAINER, Compose, ENVIRONMENT_FILE, PROGRAM, STORE};
 use crate::start_command::Arguments;
 use crate::topology::{Address, PORT};
+use crate::util::yaml::{Fault, Field, Node};
 
 const HARMLESS_SECTIONS: &[&str] = &["version", "name", "volumes", "secrets", "configs"];
 

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::yaml::Node;
 use crate::start_command::{file_name, split};
+use crate::util::yaml::Node;
 
 pub(crate) struct Mount<'a> {
     pub node: &'a Node,

@@ -5,15 +5,14 @@
 mod allowed;
 mod doubts;
 mod items;
-mod yaml;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::arguments::file_name;
 use super::{Environment, Mapping, split};
+use crate::util::yaml::{self, Fault, Field, Node};
 use items::{Mount, Port};
-use yaml::{Fault, Field, Node};
 
 use super::environment::Syntax;
 

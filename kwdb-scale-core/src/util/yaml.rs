@@ -15,7 +15,7 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 const ODD_LINE_BREAKS: [char; 4] = ['\r', '\u{85}', '\u{2028}', '\u{2029}'];
 
 #[derive(Clone)]
-pub(super) struct Fault {
+pub(crate) struct Fault {
     /// The number of the line, from 1.
     pub line: usize,
     /// Completes "the line has".
@@ -23,17 +23,17 @@ pub(super) struct Fault {
 }
 
 impl Fault {
-    pub(super) fn new(line: usize, what: impl Into<String>) -> Self {
+    pub(crate) fn new(line: usize, what: impl Into<String>) -> Self {
         Self { line, what: what.into() }
     }
 }
 
 pub(crate) struct Node {
     start: Marker,
-    pub(super) value: Value,
+    pub(crate) value: Value,
 }
 
-pub(super) enum Value {
+pub(crate) enum Value {
     Scalar(String, ScalarStyle),
     List(Vec<Node>),
     Map(Vec<Field>),
@@ -41,7 +41,7 @@ pub(super) enum Value {
     Unclear(&'static str),
 }
 
-pub(super) struct Field {
+pub(crate) struct Field {
     pub line: usize,
     pub key: String,
     pub node: Node,
@@ -49,22 +49,22 @@ pub(super) struct Field {
 
 impl Field {
     /// Returns `true` if the key may be shown. Other text may be part of a secret.
-    pub(super) fn has_plain_key(&self) -> bool {
+    pub(crate) fn has_plain_key(&self) -> bool {
         self.key.len() <= 64 && self.key.chars().all(|c| c.is_ascii_alphanumeric() || "_-<".contains(c))
     }
 
     /// Returns the fault for an unknown key, which it names only if that cannot be part of a secret.
-    pub(super) fn unknown_key(&self) -> Fault {
+    pub(crate) fn unknown_key(&self) -> Fault {
         Fault::new(self.line, format!("the key '{}'", if self.has_plain_key() { &self.key } else { "" }))
     }
 
-    pub(super) fn odd_value(&self) -> Fault {
+    pub(crate) fn odd_value(&self) -> Fault {
         Fault::new(self.line, format!("an unusual value of {}", self.key))
     }
 }
 
 impl Node {
-    pub(super) fn line(&self) -> usize {
+    pub(crate) fn line(&self) -> usize {
         self.start.line()
     }
 
@@ -75,11 +75,11 @@ impl Node {
         }
     }
 
-    pub(super) fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         matches!(&self.value, Value::Scalar(text, ScalarStyle::Plain) if ["", "~", "null"].contains(&text.as_str()))
     }
 
-    pub(super) fn fields(&self) -> &[Field] {
+    pub(crate) fn fields(&self) -> &[Field] {
         match &self.value {
             Value::Map(fields) => fields,
             _ => &[],
@@ -87,7 +87,7 @@ impl Node {
     }
 
     /// Returns the items of a list. Any other value counts as a list of one.
-    pub(super) fn items(&self) -> &[Self] {
+    pub(crate) fn items(&self) -> &[Self] {
         match &self.value {
             Value::List(items) => items,
             _ if self.is_null() => &[],
@@ -96,14 +96,14 @@ impl Node {
     }
 
     /// Follows keys that are joined by dots.
-    pub(super) fn get(&self, path: &str) -> Option<&Self> {
+    pub(crate) fn get(&self, path: &str) -> Option<&Self> {
         path.split('.')
             .try_fold(self, |node, key| Some(&node.fields().iter().find(|field| field.key == key)?.node))
     }
 
     /// Returns all nested values that are neither lists nor maps, each with the keys that lead to it. For
     /// `a: {b: [x, y]}`, these are `x` and `y`, each with the keys `[a, b]`.
-    pub(super) fn leaves(&self) -> Vec<(Vec<&str>, &Self)> {
+    pub(crate) fn leaves(&self) -> Vec<(Vec<&str>, &Self)> {
         match &self.value {
             Value::List(items) => items.iter().flat_map(Self::leaves).collect(),
             Value::Map(fields) => {
@@ -121,7 +121,7 @@ impl Node {
     }
 
     /// Returns the first value at or below this one that Compose may read otherwise than we do.
-    pub(super) fn find_unclear(&self) -> Option<Fault> {
+    pub(crate) fn find_unclear(&self) -> Option<Fault> {
         self.leaves().into_iter().find_map(|(_, leaf)| match leaf.value {
             Value::Unclear(what) => Some(Fault::new(leaf.line(), what)),
             _ => None,
@@ -130,7 +130,7 @@ impl Node {
 
     /// Returns the byte range of this value in `source`, the text of the YAML file. For `a: "x y"`, that is
     /// the place of `x y`. Returns `None` for a list, a map, or a value that is written with an escape.
-    pub(super) fn place_in(&self, source: &str) -> Option<Range<usize>> {
+    pub(crate) fn place_in(&self, source: &str) -> Option<Range<usize>> {
         let Value::Scalar(text, style) = &self.value else { return None };
 
         // Go to the scalar's line and column.
@@ -164,7 +164,7 @@ fn after_first_line(text: &str) -> Option<&str> {
 }
 
 /// Parses a file with one YAML document. The text of a fault completes the sentence "line N has ...".
-pub(super) fn parse(source: &str) -> Result<Node, Fault> {
+pub(crate) fn parse(source: &str) -> Result<Node, Fault> {
     if source.len() > LARGEST_FILE {
         return Err(Fault::new(1, "the start of more than 1 MiB of text"));
     }
