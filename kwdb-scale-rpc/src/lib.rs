@@ -58,7 +58,7 @@
 //! * [`Secure`] requires TLS 1.2 or later (KWDB uses 1.2). It verifies the node's certificate against the
 //!   given CA, and its name against the address or [`Secure::server_name`]. The service accepts only the
 //!   client certificate of `root` or `node`.
-//! * The *ring* provider is selected explicitly. The process-wide default is neither used nor set.
+//! * The feature `ring` or `aws-lc-rs` selects the provider. The process-wide default is neither used nor set.
 //!
 //! # Errors
 //!

@@ -56,7 +56,7 @@
 //!   given CA, and its name against the address or [`Secure::server_name`].
 //! * **A secure KWDB accepts plaintext connections and asks for the password in clear text on them**
 //!   (V3.2.1). This crate never falls back to plaintext, and [`Security::Insecure`] has no password to send.
-//! * The *ring* provider is selected explicitly. The process-wide default is neither used nor set.
+//! * The feature `ring` or `aws-lc-rs` selects the provider. The process-wide default is neither used nor set.
 //! * The user needs the admin role (`GRANT admin TO user`). Without it, most of `kwdb_internal` is unreadable
 //!   ([`Denied`](kwdb_scale_core::ports::PortErrorKind::Denied)). Queries for zones and jobs would silently
 //!   omit rows, so they fail too.

@@ -13,17 +13,26 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::credentials::{Pem, Secure};
 use crate::store::StoreVerifier;
 
-/// Returns the *ring* provider of rustls, which all TLS connections of these crates use.
-///
-/// Newer versions of rustls deprecate it in favour of aws-lc. That provider adds algorithms that KWDB does
-/// not use, and needs more than a C compiler to build.
+#[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
+compile_error!("kwdb-scale needs a provider of cryptography: add its feature \"ring\" or \"aws-lc-rs\"");
+
+/// Returns the provider of rustls that the features choose. All TLS connections of these crates use it.
 pub fn provider() -> Arc<CryptoProvider> {
-    #[allow(deprecated, reason = "see above")]
-    Arc::new(rustls::crypto::ring::default_provider())
+    #[cfg(feature = "aws-lc-rs")]
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+
+    #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+    #[allow(
+        deprecated,
+        reason = "ring builds faster, and KWDB needs none of the further algorithms of aws-lc"
+    )]
+    let provider = rustls::crypto::ring::default_provider();
+
+    Arc::new(provider)
 }
 
 impl Secure {
-    /// Reads the files and builds a configuration for TLS 1.2 and 1.3 with the *ring* provider. It never uses
+    /// Reads the files and builds a configuration for TLS 1.2 and 1.3 with our [`provider`]. It never uses
     /// the process-wide default provider: the application may have chosen another, or enabled two, which
     /// would make rustls panic.
     ///

@@ -227,8 +227,8 @@ async fn call_without_certificate(address: &Address, wire: Wire<'_>, path: &str)
         Wire::Tls { ca } => {
             let mut roots = rustls::RootCertStore::empty();
             roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
-            let ring = kwdb_scale_tls::provider();
-            let mut config = rustls::ClientConfig::builder_with_provider(ring)
+            let provider = kwdb_scale_tls::provider();
+            let mut config = rustls::ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
                 .unwrap()
                 .with_root_certificates(roots)
