@@ -7,7 +7,6 @@ use std::net::IpAddr;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
 use x509_cert::der::{Decode, DecodePem, Encode};
 use x509_cert::ext::pkix::name::GeneralName;
@@ -15,7 +14,7 @@ use x509_cert::ext::pkix::{
     AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, SubjectAltName, SubjectKeyIdentifier,
 };
 
-use crate::canonical::hex;
+use crate::canonical::sha256_hex;
 
 /// The user whose client certificate `kwbase node decommission` and `quit` need.
 pub const ROOT: &str = "root";
@@ -140,7 +139,7 @@ impl Certificate {
             not_after: to_timestamp(body.validity.not_after)?,
             is_ca: constraints.is_some_and(|c| c.ca),
             purposes: purposes.map(|ExtendedKeyUsage(ids)| ids.iter().map(ToString::to_string).collect()),
-            fingerprint: hex(&Sha256::digest(x509.to_der()?)),
+            fingerprint: sha256_hex(x509.to_der()?),
             subject_key: subject_key.map(|SubjectKeyIdentifier(id)| key_id_hex(&id)),
             authority_key: authority_key.and_then(|k| k.key_identifier).map(|k| key_id_hex(&k)),
             others: Vec::new(),
@@ -217,7 +216,7 @@ fn matches_wildcard(name: &str, host: &str) -> bool {
 }
 
 fn key_id_hex(bytes: &OctetString) -> String {
-    hex(bytes.as_bytes())
+    base16ct::lower::encode_string(bytes.as_bytes())
 }
 
 fn dns_name_or_ip(name: &GeneralName) -> Option<String> {

@@ -569,7 +569,7 @@ pub struct JobRow {
     pub job_type: String,
     /// `running`, `pending`, `paused` …
     pub status: String,
-    /// The statement or a description of it.
+    /// The statement or a description of it, up to its first literal.
     pub description: Option<String>,
     /// The schedule that created the job, such as `scheduled_table_vacuum`. `None` if a statement did.
     pub made_by: Option<String>,
@@ -709,13 +709,7 @@ impl StreamRow {
     }
 }
 
-pub(crate) fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 /// Formats the name of a stream as a SQL identifier, without control characters.
 pub(crate) fn stream_name(name: &str) -> String {
-    let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
-        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
-    if is_plain { name.to_owned() } else { identifier(&text(name)) }
+    crate::util::sql::readable_identifier(&text(name))
 }

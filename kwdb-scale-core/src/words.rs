@@ -1,6 +1,6 @@
 //! Formats durations and sizes for display.
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Span, SpanRelativeTo};
 
 /// Says when KWDB deletes the files of time-series ranges that have left a node.
 ///
@@ -30,25 +30,8 @@ pub fn in_words(duration: SignedDuration) -> String {
 
 /// Parses a duration, such as `90s`, `1h30m` or `2 d 4 h`. A day has 24 hours.
 pub fn parse_duration(text: &str) -> Option<SignedDuration> {
-    let text = text.trim();
-    if let Ok(duration) = text.parse() {
-        return Some(duration);
-    }
-
-    // `SignedDuration` does not parse days, so split them off.
-    let (days, rest) = ["days", "day", "d"].into_iter().find_map(|unit| text.split_once(unit))?;
-    let day_count: u32 = days.trim().parse().ok()?;
-    let whole_days = SignedDuration::from_hours(24 * i64::from(day_count));
-    let rest = rest.trim();
-    if rest.is_empty() {
-        return Some(whole_days);
-    }
-
-    let remainder: SignedDuration = rest.parse().ok()?;
-    if remainder.is_negative() {
-        return None;
-    }
-    whole_days.checked_add(remainder)
+    let span: Span = text.trim().parse().ok()?;
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()
 }
 
 /// Omits the smaller amount if it is zero.
@@ -94,20 +77,8 @@ pub fn size(bytes: u64) -> String {
 /// Parses a size with a unit, such as `16 MiB`, `1.5GiB` or `100MB`. As in KWDB, `100M` is `100MB`.
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
-    let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-    let (number, unit) = text.split_at(unit_start);
-
-    let unit = unit.trim().to_ascii_lowercase();
-    let power = ["b", "k", "m", "g", "t"].iter().position(|prefix| unit.starts_with(prefix))?;
-    // The rest of the unit tells binary (`MiB`, `Mi`) from decimal (`MB`, `M`).
-    let base: f64 = match (power, unit.get(1..)?) {
-        (0, "") | (1.., "ib" | "i") => 1024.0,
-        (1.., "b" | "") => 1000.0,
-        _ => return None,
-    };
-
-    let number: f64 = number.parse().ok()?;
-    Some((number * base.powi(power as i32)) as u64)
+    let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
+    parse_size::parse_size(text).ok().filter(|_| has_unit)
 }
 
 /// Returns the message of a caught panic.

@@ -5,6 +5,7 @@ use std::io;
 
 use kwdb_scale_core::policy::CONNECTION_LIMIT;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::statement::readable_identifier;
 use kwdb_scale_core::topology::Address;
 use tokio_postgres::error::DbError;
 
@@ -148,7 +149,7 @@ impl Peer<'_> {
                 format!(
                     "'{}' lacks a privilege: {message} (fix: GRANT admin TO {})",
                     self.user,
-                    quote_identifier(self.user)
+                    readable_identifier(self.user)
                 ),
             ),
             // An unknown table, column or function.
@@ -189,12 +190,6 @@ fn explain_network_failure(error: &tokio_postgres::Error) -> (PortErrorKind, Str
 /// Returns `true` for a transaction conflict (SQLSTATE 40001), which can be retried on the same node.
 pub(crate) fn is_serialization_failure(error: &tokio_postgres::Error) -> bool {
     error.code().is_some_and(|c| c.code() == "40001")
-}
-
-fn quote_identifier(name: &str) -> String {
-    let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
-        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
-    if plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
 fn is_connection_lost(error: &io::Error) -> bool {

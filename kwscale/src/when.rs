@@ -1,8 +1,5 @@
 //! Formats and parses times in the local time zone.
 
-use std::fs;
-use std::path::Path;
-
 use jiff::civil::{Date, Time};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
@@ -22,7 +19,8 @@ pub(crate) fn date_and_time(at: Timestamp) -> String {
 }
 
 pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
-    parse_until_in(&local_zone(), text, Timestamp::now()).ok_or_else(|| {
+    let now = Timestamp::now();
+    in_local_zone(|zone| parse_until_in(zone, text, now))?.ok_or_else(|| {
         format!("expected a time such as 06:00 or '2030-01-31 06:00', or a positive duration such as 4h or 90m; {ZONES}")
     })
 }
@@ -32,7 +30,7 @@ pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
     // A column of nanoseconds ends in 2262, and KWDB rejects a comparison with a later time.
     let fits_every_table = |at: &Timestamp| i64::try_from(at.as_nanosecond()).is_ok();
 
-    parse_moment(&local_zone(), &to_ascii(text)).filter(fits_every_table).ok_or_else(|| {
+    in_local_zone(|zone| parse_moment(zone, &to_ascii(text)))?.filter(fits_every_table).ok_or_else(|| {
         format!(
             "expected a date between 1678 and 2261, such as 2027-01-02, and perhaps a time with a colon, such as \
              '2027-01-02 03:00'; {ZONES}"
@@ -103,7 +101,7 @@ fn parse_time_and_zone(local: &TimeZone, text: &str) -> Option<(Time, TimeZone)>
 
     let zone = match (offset, name) {
         ("", None) => local.clone(),
-        ("", Some(name)) => named_zone(name)?,
+        ("", Some(name)) => TimeZone::get(name).ok()?,
         (offset, _) => TimeZone::fixed(parse_offset(offset)?),
     };
     let time = if time.is_empty() { Time::midnight() } else { parse_time(time)? };
@@ -140,20 +138,28 @@ fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
     at.strftime(form).to_string()
 }
 
-/// Returns the time zone in `TZ`, or else this machine's. Falls back to UTC.
+/// A time that is only shown may be in UTC. One that a person has typed must not be.
 fn local_zone() -> TimeZone {
-    let Ok(name) = std::env::var("TZ") else { return named_zone("/etc/localtime").unwrap_or(TimeZone::UTC) };
-    let name = name.trim_start_matches(':');
-    TimeZone::posix(name).ok().or_else(|| named_zone(name)).unwrap_or(TimeZone::UTC)
+    TimeZone::try_system().unwrap_or(TimeZone::UTC)
 }
 
-fn named_zone(name: &str) -> Option<TimeZone> {
-    if name == "UTC" {
-        return Some(TimeZone::UTC);
+/// Parses a time with `parse`. If this machine's zone is unknown, the time must not depend on that.
+fn in_local_zone(parse: impl Fn(&TimeZone) -> Option<Timestamp>) -> Result<Option<Timestamp>, String> {
+    let error = match TimeZone::try_system() {
+        Ok(zone) => return Ok(parse(&zone)),
+        Err(error) => error,
+    };
+
+    // A machine without any zone, such as a container, has UTC.
+    let has_no_zone =
+        std::env::var_os("TZ").is_none() && std::fs::symlink_metadata("/etc/localtime").is_err();
+    let in_utc = parse(&TimeZone::UTC);
+    if has_no_zone || in_utc == parse(&TimeZone::fixed(Offset::constant(1))) {
+        return Ok(in_utc);
     }
-    // If `name` is an absolute path, `join` returns it unchanged.
-    let data = fs::read(Path::new("/usr/share/zoneinfo").join(name)).ok()?;
-    TimeZone::tzif("", &data).ok()
+    Err(format!(
+        "this machine's time zone is unknown: {error}; correct TZ, or end the time with Z or an offset"
+    ))
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 
 use super::network::Reach;
 use super::site::SiteAnswer;
+use super::{FileSystem, Space, same_path};
 use super::{Limit, Surroundings};
 use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
-use crate::start_command::{ListenFlags, Mapping, MemoryFlags};
+use crate::start_command::{Arguments, ListenFlags, Mapping, MemoryFlags, MemorySize};
 use crate::topology::{Address, ClusterId};
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -32,6 +33,8 @@ pub(crate) struct Setup {
     pub(crate) memory: Option<u64>,
     /// The flags of memory with which a new node would start. `None` if they were not read.
     pub(crate) memory_flags: Option<MemoryFlags>,
+    /// The `size` with which a new node would start each store that has one, by its path on the machine.
+    pub(crate) store_sizes: BTreeMap<String, String>,
     /// `true` if the unit's files have changed since systemd read them.
     pub(crate) needs_reload: bool,
     /// The address that the unit's node advertises if no flag names its host. `None` for a node in a
@@ -89,4 +92,48 @@ pub(crate) struct Setup {
     /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare
     /// host.
     pub(crate) installation: Option<Result<Installation, String>>,
+}
+
+impl Setup {
+    pub(crate) fn note_store_sizes(&mut self, arguments: &Arguments) {
+        let mapping = self.mapping.clone().unwrap_or_default();
+        for (path, size) in arguments.store_sizes() {
+            self.store_sizes.insert(mapping.on_machine("store", path).to_owned(), size.to_owned());
+        }
+    }
+
+    /// Returns what KWDB would take for the file system of a new store, which is less if that has a `size`.
+    pub(crate) fn space_of_store(&self, store: &FileSystem) -> Option<Space> {
+        let space = store.space.known()?;
+        let size = self.store_sizes.iter().find(|(path, _)| same_path(path, &store.directory));
+        let limit = size
+            .and_then(|(_, size)| MemorySize::parse(size))
+            .map_or(u64::MAX, |size| size.bytes(space.size));
+        Some(Space { size: space.size.min(limit), free: space.free.min(limit), ..space.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host_facts::DirectoryUse;
+
+    #[test]
+    fn store_with_a_size_has_at_most_that_much_room() {
+        let words = "kwbase start --store=path=/a,size=10GiB --store=path=/b/,size=25% --store=/c".split(' ');
+        let mut setup = Setup::default();
+        setup.note_store_sizes(&Arguments::parse(&Vec::from_iter(words.map(str::to_owned))));
+
+        let gib_of = |directory: &str| {
+            let space =
+                Space { source: "/dev/sda".into(), mount: "/".into(), size: 400 << 30, free: 60 << 30 };
+            let store = FileSystem {
+                directory: directory.into(),
+                purpose: DirectoryUse::Store,
+                space: Fact::Known(space),
+            };
+            setup.space_of_store(&store).map(|space| (space.size >> 30, space.free >> 30))
+        };
+        assert_eq!(["/a", "/b", "/c"].map(gib_of), [Some((10, 10)), Some((100, 60)), Some((400, 60))]);
+    }
 }

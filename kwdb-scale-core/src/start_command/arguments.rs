@@ -105,6 +105,11 @@ impl Arguments {
             .map(|path| path.trim_end_matches('/'))
     }
 
+    /// Returns the path and the `size` of each store that has one.
+    pub(crate) fn store_sizes(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.all("store").filter_map(|store| store_field(store, "path").zip(store_field(store, "size")))
+    }
+
     /// Returns the attributes of each store, together with those of the node. Without `--store` there is one
     /// default store.
     pub(crate) fn attributes(&self) -> Vec<BTreeSet<String>> {

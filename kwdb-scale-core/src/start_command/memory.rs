@@ -53,7 +53,7 @@ impl MemoryFlags {
 
 impl MemorySize {
     /// Parses `1GiB`, `1073741824`, `25%` or `.25`, as kwbase does.
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Some(percent) = text.strip_suffix('%') {
             return Some(Self::Fraction(percent.parse::<f64>().ok()? / 100.0));
         }
@@ -65,7 +65,7 @@ impl MemorySize {
         }
     }
 
-    fn bytes(self, memory: u64) -> u64 {
+    pub(crate) fn bytes(self, memory: u64) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Fraction(fraction) => (fraction * memory as f64) as u64,

@@ -16,7 +16,7 @@ pub(crate) use arguments::{Arguments, file_name, store_field};
 pub(crate) use environment::{Environment, is_in_shell, split};
 pub(crate) use listen::{BRPC_ADDR, HTTP_PORT, ListenFlags};
 pub(crate) use mapping::{LISTENERS, Mapping};
-pub(crate) use memory::MemoryFlags;
+pub(crate) use memory::{MemoryFlags, MemorySize};
 pub use shared::SharedFlags;
 
 use crate::topology::{NodeId, StartMode};

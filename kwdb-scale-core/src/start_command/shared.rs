@@ -118,37 +118,14 @@ fn is_valid_cluster_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
 }
 
-/// Parses a duration that is not negative, like Go's `time.ParseDuration`.
+/// Parses a duration that is not negative. Go also takes a bare `0`, and `.5s`.
 fn parse_go_duration(text: &str) -> Option<SignedDuration> {
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest == "0" {
-        return Some(SignedDuration::ZERO);
-    }
-
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut nanos = 0.0;
-    loop {
-        let number_end = rest.find(|c| !is_numeric(c))?;
-        let (number, after_number) = rest.split_at(number_end);
-        let unit_end = after_number.find(is_numeric).unwrap_or(after_number.len());
-        let (unit, after) = after_number.split_at(unit_end);
-
-        let nanos_per_unit = match unit {
-            "ns" => 1.0,
-            // The micro sign and the Greek letter mu look alike, but are different characters.
-            "us" | "µs" | "μs" => 1e3,
-            "ms" => 1e6,
-            "s" => 1e9,
-            "m" => 60e9,
-            "h" => 3600e9,
-            _ => return None,
-        };
-        nanos += number.parse::<f64>().ok()? * nanos_per_unit;
-        if after.is_empty() {
-            return Some(SignedDuration::from_nanos(nanos.round() as i64));
-        }
-        rest = after;
-    }
+    let text = match text.trim_start_matches('+') {
+        "0" => "0s".to_owned(),
+        text if text.starts_with('.') => format!("0{text}"),
+        text => text.to_owned(),
+    };
+    text.parse().ok().filter(|duration: &SignedDuration| !duration.is_negative())
 }
 
 #[cfg(test)]

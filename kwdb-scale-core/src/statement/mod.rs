@@ -22,9 +22,11 @@ pub mod touch;
 
 use jiff::Timestamp;
 
-use crate::rows::{Answer, Query, Rows, identifier};
+use crate::rows::{Answer, Query, Rows};
 use crate::topology::{Address, NodeId, RangeId, StoreId};
 use crate::util::port_error::{PortError, PortErrorKind};
+use crate::util::sql::identifier;
+pub use crate::util::sql::{literal, readable_identifier};
 use cell::Table;
 
 /// Ends every query that can have several rows. KWDB cuts the answer to a `SELECT` without a `LIMIT` short if
@@ -638,12 +640,6 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         candidates.push(Query::Blocks(database.replace("\"\"", "\"")));
     }
     candidates
-}
-
-/// Quotes a string as a SQL literal: `it's` becomes `'it''s'`. KWDB does not treat a backslash in it as an
-/// escape.
-pub fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Parses the text rows of an answer into typed rows.

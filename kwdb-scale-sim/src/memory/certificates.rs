@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kwdb_scale_core::canonical::hex;
+use kwdb_scale_core::canonical::sha256_hex;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::ports::{
     AuthorityFacts, CertificateControl, CertificateFacts, CertificateState, CertifyHost, PortError,
@@ -121,11 +121,10 @@ impl SimCertificates {
     }
 }
 
-/// Returns a fake SHA-256 fingerprint: the CA's name in hex, padded or cut to 64 digits.
+/// Returns a fake fingerprint, which is that of the CA's name.
 fn fingerprint(security: &Security) -> Fact<String> {
     let Security::Ca(ca) = security else { return Fact::unknown("it is insecure") };
-    let digits = hex(ca.as_bytes());
-    Fact::Known(format!("{digits:0<64}").chars().take(64).collect())
+    Fact::Known(sha256_hex(ca))
 }
 
 #[async_trait]

@@ -7,6 +7,7 @@ use kwdb_scale_core::host_facts::{
 };
 use kwdb_scale_core::ports::{HostFacts, StoreContent};
 use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale_core::words;
 
 /// The text for one host: labels and values in two aligned columns.
 struct Section(String);
@@ -154,10 +155,9 @@ fn describe_store(store: &StoreFacts) -> String {
 }
 
 fn describe_space(directory: &str, space: &Space) -> String {
-    let (unit, unit_bytes) = if space.size >= 1 << 30 { ("GiB", 1 << 30) } else { ("MiB", 1 << 20) };
-    let free = space.free as f64 / f64::from(unit_bytes);
-    let size = space.size as f64 / f64::from(unit_bytes);
-    format!("{directory}: {free:.1} of {size:.1} {unit} free on {} ({})", space.mount, space.source)
+    let free = words::size(space.free);
+    let size = words::size(space.size);
+    format!("{directory}: {free} of {size} free on {} ({})", space.mount, space.source)
 }
 
 fn join_lines(items: impl Iterator<Item = String>) -> String {

@@ -170,21 +170,7 @@ pub(crate) fn width(text: &str) -> usize {
 
 /// Truncates a text to `columns`, ending it with an ellipsis if it was cut.
 pub(crate) fn cut(text: &str, columns: usize) -> String {
-    if width(text) <= columns {
-        return text.to_owned();
-    }
-
-    let ellipsis_width = 1;
-    let mut out = String::new();
-    for c in text.chars() {
-        let char_width = width(c.encode_utf8(&mut [0; 4]));
-        if width(&out) + char_width + ellipsis_width > columns {
-            break;
-        }
-        out.push(c);
-    }
-    out.push('…');
-    out
+    console::truncate_str(text, columns, "…").into_owned()
 }
 
 /// Returns `true` if the wrapped text and `below` more lines fit the terminal.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::Problem;
-use super::machine::format_bytes;
 use super::stores::OldDataOf;
 use super::take_over::recommission_first;
 use crate::assess::disks::{Disk, is_never_measured};
@@ -11,9 +10,11 @@ use crate::assess::flow::{Data, Inflow, Load, Share};
 use crate::assess::{Context, Member, Retry};
 use crate::fact::Fact;
 use crate::host_facts::DirectoryUse;
+use crate::host_facts::Space;
 use crate::observation::Node;
 use crate::rows::StoreRow;
 use crate::topology::{HostName, StoreId};
+use crate::words;
 
 /// Disk usage from which a store receives no replicas at all (`maxFractionUsedThreshold`).
 pub(in crate::assess) const FULL: f64 = 0.95;
@@ -111,15 +112,26 @@ struct Receiver {
 
 /// Returns the sum of the file systems on which a new node has its stores.
 fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
-    let machine = cx.host_facts(host)?.machine.as_deref()?;
+    let facts = cx.host_facts(host)?;
+    let machine = facts.machine.as_deref()?;
     let is_old_data_deleted = OldDataOf::is_deleted(&cx.hosts, cx.request, host);
+    let as_disk = |space: &Space| {
+        let room = if is_old_data_deleted { space.size } else { space.free };
+        Disk { used: 0, room, size: space.size }
+    };
 
-    // Stores on the same file system count once.
+    // Stores on the same file system have at most all of that.
     let mut mounts = BTreeMap::new();
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {
         let space = store.space.known()?;
-        let room = if is_old_data_deleted { space.size } else { space.free };
-        mounts.insert(&space.mount, Disk { used: 0, room, size: space.size });
+        let whole = as_disk(space);
+        let own = as_disk(&facts.setup.space_of_store(store)?);
+
+        let sum = mounts.get(&space.mount).map_or(own, |earlier| own.plus(*earlier));
+        mounts.insert(
+            &space.mount,
+            Disk { used: 0, room: sum.room.min(whole.room), size: sum.size.min(whole.size) },
+        );
     }
     mounts.into_values().reduce(Disk::plus).filter(|disk| disk.room > 0)
 }
@@ -137,9 +149,9 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
         let message = format!(
             "about {} must move, but the nodes that can take it ({}) have room for {} until they are {} \
              full",
-            format_bytes(inflow.total()),
+            words::size(inflow.total()),
             super::truncated_list(names, cx.policy.list_ranges).join(", "),
-            format_bytes(total_room),
+            words::size(total_room),
             percent(FULL)
         );
         return vec![space_problem(cx, message)];
@@ -184,9 +196,9 @@ fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
         let message = format!(
             "{name} is {now} full and has room for {} until it is {} full, but about {} can move to no \
              other node",
-            format_bytes(room),
+            words::size(room),
             percent(FULL),
-            format_bytes(share.forced)
+            words::size(share.forced)
         );
         return Some(space_problem(cx, message));
     }
@@ -226,8 +238,8 @@ pub(super) fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
         {
             let message = format!(
                 "host {host} gets about {} because of its locality, but its stores have room for {}",
-                format_bytes(share),
-                format_bytes((disk.room as f64 * REBALANCE_LIMIT) as u64)
+                words::size(share),
+                words::size((disk.room as f64 * REBALANCE_LIMIT) as u64)
             );
             let cure = "add disk space there, or add more hosts with that locality";
             found.push(Problem::new(message).cure(cure));

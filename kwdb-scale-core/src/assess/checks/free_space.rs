@@ -3,9 +3,10 @@
 
 use super::Problem;
 use super::capacity::{FULL, store_load};
-use super::machine::{MIN_STORE_BYTES, format_bytes};
+use super::machine::MIN_STORE_BYTES;
 use crate::assess::disks::{Disk, store_disks};
 use crate::assess::{Context, Member, Retry};
+use crate::words;
 
 const NEARLY_FULL_PERCENT: u32 = 95;
 
@@ -56,13 +57,12 @@ fn check_node(name: &str, disks: &[Option<Disk>], arriving: Option<u64>) -> Opti
     let disk = too_small.or(nearly_full)?;
 
     let percent = disk.percent_with(0.0);
-    let mut message =
-        format!("a disk of {name} is {percent} % full, with {} free", format_bytes(disk.free()));
+    let mut message = format!("a disk of {name} is {percent} % full, with {} free", words::size(disk.free()));
     if gain_per_disk > 0 {
-        message.push_str(&format!(", and gets about {}", format_bytes(gain_per_disk)));
+        message.push_str(&format!(", and gets about {}", words::size(gain_per_disk)));
     }
     if too_small.is_some() {
-        message.push_str(&format!("; {} must stay free", format_bytes(MIN_STORE_BYTES)));
+        message.push_str(&format!("; {} must stay free", words::size(MIN_STORE_BYTES)));
     }
 
     let problem = Problem::new(message)

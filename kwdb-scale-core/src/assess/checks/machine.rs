@@ -16,6 +16,7 @@ use crate::host_facts::{
 };
 use crate::start_command::compose;
 use crate::topology::{HostName, NodeClass};
+use crate::words;
 
 /// The smallest `size=` that kwbase accepts for a store (`MinimumStoreSize`, base/store_spec.go). It does not
 /// check the disk itself.
@@ -264,11 +265,6 @@ fn unwritable_stores_problem(new: Joining<'_>) -> Option<Problem> {
     Some(Problem::new(message).evidence(lines).cure(cure).retry(new.retry_when_changed("writable")))
 }
 
-pub(super) fn format_bytes(bytes: u64) -> String {
-    let (unit, power) = if bytes >> 30 > 0 { ("GiB", 30) } else { ("MiB", 20) };
-    format!("{:.1} {unit}", bytes as f64 / f64::from(1 << power))
-}
-
 pub(super) fn find_full_disks(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
@@ -280,10 +276,10 @@ pub(super) fn find_full_disks(cx: &Context<'_>) -> Vec<Problem> {
                         "{} of host {} has {} free, less than KWDB's smallest store ({})",
                         file_system.directory,
                         new.host,
-                        format_bytes(space.free),
-                        format_bytes(MIN_STORE_BYTES)
+                        words::size(space.free),
+                        words::size(MIN_STORE_BYTES)
                     ))
-                    .evidence([format!("{} on {}, {}", space.source, space.mount, format_bytes(space.size))])
+                    .evidence([format!("{} on {}, {}", space.source, space.mount, words::size(space.size))])
                     .cure("free disk space, or name a directory of another file system")
                     .retry(new.retry_when_changed("disk")),
                 );
@@ -312,9 +308,9 @@ pub(super) fn find_small_disks(cx: &Context<'_>) -> Vec<Problem> {
                          members ({})",
                         file_system.directory,
                         new.host,
-                        format_bytes(space.size),
+                        words::size(space.size),
                         cx.policy.min_disk_percent,
-                        format_bytes(median)
+                        words::size(median)
                     ))
                     .cure(
                         "give the node a disk like those of the others: it gets as many replicas as they \

@@ -5,7 +5,6 @@ use super::Problem;
 use super::capacity::{
     PROJECTED_PERMILLE, REBALANCE_LIMIT, percent, store_load, stored_bytes, unreplaced_bytes,
 };
-use super::machine::format_bytes;
 use super::stores::OldDataOf;
 use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Inflow, Load, series_replicas};
@@ -14,6 +13,7 @@ use crate::observation::Node;
 use crate::policy::{MIN_MEMBERS, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::Redistribution;
 use crate::topology::HostName;
+use crate::words;
 
 pub(in crate::assess) fn separate_disk_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
     let own = cx.disks().of_series(node).ok()?.filter(|disk| disk.is_own)?;
@@ -90,13 +90,13 @@ impl ReceivingDisk {
         let message = format!(
             "the time-series disk of {owner} ({place}) has too little room for its share of {what}: \
              {missing} bytes ({}) are missing",
-            format_bytes(missing),
+            words::size(missing),
         );
         let evidence = format!(
             "{source}: {} of {} used, and up to {} would be added; the limit is {}",
-            format_bytes(disk.used),
-            format_bytes(disk.room),
-            format_bytes(share),
+            words::size(disk.used),
+            words::size(disk.room),
+            words::size(share),
             percent(REBALANCE_LIMIT)
         );
         Some(Problem::new(message).evidence([evidence]))

@@ -72,7 +72,9 @@ impl Projection {
             if let Some(placement) = &facts.placement {
                 locality = Fact::Known(placement.locality.clone());
             }
-            spaces = spaces_for(facts, DirectoryUse::Store);
+            let all = facts.machine.iter().flat_map(|machine| &machine.file_systems);
+            let stores = all.filter(|system| system.purpose == DirectoryUse::Store);
+            spaces.extend(stores.map(|store| facts.setup.space_of_store(store)));
         }
         if spaces.is_empty() {
             spaces.push(None);

@@ -11,9 +11,10 @@ use jiff::{SignedDuration, Timestamp};
 use super::Window;
 use crate::fact::Fact;
 use crate::host_facts::text;
-use crate::rows::{ColumnRow, RangeRow, identifier};
+use crate::rows::{ColumnRow, RangeRow};
 use crate::statement::{NO_LIMIT, literal};
 use crate::topology::NodeId;
+use crate::util::sql::identifier;
 
 /// The floats that `INSERT … SELECT` turns into 0 (tree/datum.go), as the SQL layer and the time-series engine
 /// each spell them.

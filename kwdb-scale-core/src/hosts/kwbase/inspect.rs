@@ -106,7 +106,9 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
 
     // `deploy.sh` starts a node by its unit, whatever the configured owner is.
     let command = if uses_deploy_sh(&found) { &found.command.words } else { command };
-    found.setup.memory_flags = Some(MemoryFlags::read(&Arguments::parse(command)));
+    let arguments = Arguments::parse(command);
+    found.setup.memory_flags = Some(MemoryFlags::read(&arguments));
+    found.setup.note_store_sizes(&arguments);
 
     HostFacts {
         placement,

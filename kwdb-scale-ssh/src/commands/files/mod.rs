@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale_core::canonical::hex;
+use kwdb_scale_core::canonical::sha256_hex;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
-use sha2::{Digest, Sha256};
 
 use super::run::{Finished, run_transfer};
 use super::script::mark;
@@ -37,7 +36,7 @@ const PUT: &[&str] = &[ABSENT, SHA, include_str!("put.sh")];
 /// Script that reads a file. Arguments: `$1` path, `$2` size limit.
 const GET: &[&str] = &[ABSENT, SHA, include_str!("get.sh")];
 
-/// Writes a file; `owner` is `user`, `user:group` or `:group`.
+/// Writes a file; `owner` is `user`, `user:group` or `:group`. Without one, a replaced file keeps its own.
 pub(crate) async fn put(
     pool: &Arc<Pool>,
     host: &SshHost,
@@ -80,7 +79,7 @@ fn put_result(finished: &Finished, host: &SshHost, path: &str) -> Result<(), Por
         "no-file" => failed(PortErrorKind::Malformed, "it exists and is not a regular file"),
         "not-owned" => failed(
             PortErrorKind::Denied,
-            &format!("its owner cannot be changed: {}", first_error_line(finished)),
+            &format!("it cannot be given its owner: {}", first_error_line(finished)),
         ),
         // The old file is unchanged, except after a rename that failed for an unknown reason.
         outcome @ ("not-written" | "not-replaced") => {
@@ -159,10 +158,6 @@ fn check_path(path: &str) -> Result<(), PortError> {
         return Err(config_error(format!("'{}' is not the path of a file", path.escape_default())));
     }
     Ok(())
-}
-
-fn sha256_hex(content: &[u8]) -> String {
-    hex(&Sha256::digest(content))
 }
 
 fn split_first_line(bytes: &[u8]) -> (&[u8], &[u8]) {

@@ -124,7 +124,7 @@ fn refuses_a_new_host_with_a_full_disk() {
 
     // A store needs 640 MiB of free space.
     let full = new_host_with_disk(size, little_free);
-    full.assert_join_refused("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
+    full.assert_join_refused("host-disk-full", &[STORE, "100 MiB free", "/dev/sdb"]);
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
         scale_in(&[5]),
         Severity::Refuse,
         "ts-disk-full",
-        &["(host h4, /ts)", "42949672960 bytes (40.0 GiB) are missing", "/dev/sdb on /ts"],
+        &["(host h4, /ts)", "42949672960 bytes (40 GiB) are missing", "/dev/sdb on /ts"],
     );
 
     let received = 100 / 4;
@@ -138,7 +138,7 @@ fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
         replace(&[3], &[NEW_HOST]),
         Severity::Refuse,
         "ts-disk-full",
-        &["the new node (host h", "80530636800 bytes (75.0 GiB)"],
+        &["the new node (host h", "80530636800 bytes (75 GiB)"],
     );
 
     let just_fits = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: TS_LIMIT_GIB - 600 });
@@ -167,7 +167,7 @@ fn a_new_host_needs_room_for_its_rebalanced_share() {
     let [refusal] = &ts_disk_full_messages(&scene, scale_out(&[NEW_HOST]))[..] else {
         panic!("only the new host must be refused, not the full members")
     };
-    assert!(refusal.contains("(95.0 GiB) are missing"), "{refusal}");
+    assert!(refusal.contains("(95 GiB) are missing"), "{refusal}");
 
     // Without rebalancing of time-series data, the new host receives none.
     scene.cluster.set("kv.allocator.ts_consider_rebalance.enabled", "false");
@@ -207,7 +207,7 @@ fn time_series_data_inside_a_store_is_checked_with_kwdbs_figures() {
     let store = first_store(4);
     let refusal = |place: &str| {
         format!(
-            "the time-series disk of {store} ({place}) has too little room for its share of the moved data: 21474836480 bytes (20.0 GiB) \
+            "the time-series disk of {store} ({place}) has too little room for its share of the moved data: 21474836480 bytes (20 GiB) \
              are missing"
         )
     };
@@ -280,7 +280,7 @@ fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
 
     // The shared disk receives the shares of both nodes, and would hold 1000 GiB.
     let twice = refusal_if_sharing(&[3, 4], [0, 0, 800, 800, 400]);
-    assert!(twice.contains("(host h4, /ts)") && twice.contains("(75.0 GiB) are missing"), "{twice}");
+    assert!(twice.contains("(host h4, /ts)") && twice.contains("(75 GiB) are missing"), "{twice}");
 }
 
 /// Node 5 leaves, and 400 of the 800 GiB count as its own. Node 4 receives a quarter of those, so the disk

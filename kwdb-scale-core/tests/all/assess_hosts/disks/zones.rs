@@ -46,10 +46,7 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
     ];
     for locality in zoned {
         let [refusal] = refusals(&six_members_in(locality), scale_in(&[6])).try_into().unwrap();
-        assert!(
-            refusal.contains("(host h3, /ts)") && refusal.contains("(275.0 GiB) are missing"),
-            "{refusal}"
-        );
+        assert!(refusal.contains("(host h3, /ts)") && refusal.contains("(275 GiB) are missing"), "{refusal}");
     }
 }
 
