@@ -7,10 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::str::Chars;
 
 use crate::fact::Fact;
 use crate::rows::{RangeRow, ZoneRow};
 use crate::topology::Locality;
+use crate::util::sql;
+use crate::util::yaml::{self, Value};
 
 /// Highest id of the system tables that cannot have their own zone (`keys.MaxSystemConfigDescID`).
 const MAX_SYSTEM_CONFIG_ID: u64 = 10;
@@ -182,7 +185,9 @@ impl Zone {
 
     /// Returns the constraints as text, such as `[-region=NODE3]`.
     pub(crate) fn constraints_text(&self) -> String {
-        self.constraints_literal.as_deref().and_then(unquote).unwrap_or_default()
+        let text = self.constraints_literal.as_deref().and_then(unquote).unwrap_or_default();
+        // KWDB folds a text of more than 80 columns.
+        Vec::from_iter(text.lines().map(str::trim)).join(" ")
     }
 
     /// Returns two `CONFIGURE ZONE` statements. One removes the constraints that name a part of one of
@@ -200,7 +205,7 @@ impl Zone {
 
     fn cure_that_keeps(&self, kept: &[ConstraintGroup]) -> Option<Cure> {
         let old = self.constraints_literal.as_deref()?;
-        Some(self.alter_statements("constraints", &sql_literal(&format_groups(kept)), old))
+        Some(self.alter_statements("constraints", &sql::literal(&format_groups(kept)), old))
     }
 
     /// Returns two `CONFIGURE ZONE` statements for the operator. One removes the lease preferences for
@@ -210,7 +215,7 @@ impl Zone {
         let kept = without_localities(self.lease_preferences.known()?, localities);
 
         let lists: Vec<String> = kept.iter().map(|g| format!("[{}]", join(&g.constraints, ", "))).collect();
-        let new = sql_literal(&format!("[{}]", lists.join(", ")));
+        let new = sql::literal(&format!("[{}]", lists.join(", ")));
         Some(self.alter_statements("lease_preferences", &new, old))
     }
 
@@ -490,7 +495,7 @@ fn unquote(literal: &str) -> Option<String> {
     let mut chars = body.chars();
     while let Some(c) = chars.next() {
         match c {
-            '\\' if escapes => text.extend(chars.next()),
+            '\\' if escapes => text.push(read_escape(&mut chars)?),
             // A quote inside the literal is doubled.
             '\'' => text.extend(chars.next()),
             c => text.push(c),
@@ -499,37 +504,42 @@ fn unquote(literal: &str) -> Option<String> {
     Some(text)
 }
 
-fn sql_literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
+/// Reads what follows a backslash (`EncodeEscapedChar` in KWDB's string_encoding.go).
+fn read_escape(chars: &mut Chars<'_>) -> Option<char> {
+    let digits = match chars.next()? {
+        'x' => 2,
+        'u' => 4,
+        'U' => 8,
+        'n' => return Some('\n'),
+        'r' => return Some('\r'),
+        't' => return Some('\t'),
+        escaped => return ['\\', '\''].contains(&escaped).then_some(escaped),
+    };
+    let number = String::from_iter(chars.take(digits));
+    char::from_u32(u32::from_str_radix(&number, 16).ok()?)
 }
 
-/// Parses `[+a=b, -c=d]`, `{+a=b: 1, '+a=b,+c=d': 2}` or, for lease preferences, `[[+a=b], [+c=d]]`.
+/// Parses the YAML `[+a=b, -c=d]`, `{+a=b: 1, '+a=b,+c=d': 2}` or, for lease preferences, `[[+a=b], [+c=d]]`.
 fn parse_groups(text: &str) -> Option<Vec<ConstraintGroup>> {
-    let text = text.trim();
-    if let Some(inner) = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')) {
-        return split_outside_quotes(inner).into_iter().map(parse_counted_group).collect();
+    match yaml::parse(text).ok()?.value {
+        Value::Map(fields) => fields.iter().map(parse_counted_group).collect(),
+        Value::List(items) if items.iter().all(|item| matches!(item.value, Value::List(_))) => {
+            items.iter().map(|list| parse_group(list.items())).collect()
+        }
+        Value::List(items) => Some(vec![parse_group(&items)?]),
+        Value::Scalar(..) | Value::Unclear(_) => None,
     }
-
-    let inner = text.strip_prefix('[')?.strip_suffix(']')?.trim();
-    if inner.starts_with('[') {
-        // Each inner list gives one group.
-        return split_outside_quotes(inner).into_iter().map(|list| parse_groups(list)?.pop()).collect();
-    }
-
-    let constraints: Vec<Constraint> = split_outside_quotes(inner)
-        .into_iter()
-        .map(|p| Constraint::parse(p.trim_matches(['\'', '"'])))
-        .collect::<Option<_>>()?;
-    Some(if constraints.is_empty() { Vec::new() } else { vec![ConstraintGroup { constraints, count: None }] })
 }
 
-/// Parses one entry of a map, such as `'+a=b,+c=d': 2`.
-fn parse_counted_group(entry: &str) -> Option<ConstraintGroup> {
-    let (list, count) = entry.rsplit_once(':')?;
-    let list = list.trim().trim_matches(['\'', '"']);
+fn parse_group(items: &[yaml::Node]) -> Option<ConstraintGroup> {
+    let constraints = items.iter().map(|item| Constraint::parse(item.text()?)).collect::<Option<_>>()?;
+    Some(ConstraintGroup { constraints, count: None })
+}
+
+fn parse_counted_group(field: &yaml::Field) -> Option<ConstraintGroup> {
     Some(ConstraintGroup {
-        constraints: list.split(',').map(Constraint::parse).collect::<Option<_>>()?,
-        count: Some(count.trim().parse().ok()?),
+        constraints: field.key.split(',').map(Constraint::parse).collect::<Option<_>>()?,
+        count: Some(field.node.text()?.parse().ok()?),
     })
 }
 

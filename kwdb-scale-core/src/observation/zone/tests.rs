@@ -292,3 +292,24 @@ fn zones_of_a_relational_range_are_unknown_without_a_valid_start_key() {
 
     assert!(set.candidates(&range).why_unknown().is_some());
 }
+
+fn constraints_of(literal: &str) -> Option<Vec<(Vec<String>, Option<u32>)>> {
+    let sql = format!("ALTER DATABASE d CONFIGURE ZONE USING\n\tconstraints = {literal}");
+    let zone = Zone::from_row(&ZoneRow { raw_config_sql: Some(sql), ..ZoneRow::default() });
+
+    let values = |group: &ConstraintGroup| group.constraints.iter().map(|it| it.value.clone()).collect();
+    Some(zone.constraints.known()?.iter().map(|group| (values(group), group.count)).collect())
+}
+
+#[test]
+fn escaped_and_folded_constraints_are_read_as_they_were_written() {
+    let group = |values: &[&str], count| (Vec::from_iter(values.iter().map(ToString::to_string)), count);
+
+    assert_eq!(constraints_of(r"e'[-zone=\U0000673A\U0000623F4]'"), Some(vec![group(&["机房4"], None)]));
+    assert_eq!(constraints_of(r"e'[+a=Z\u00FCrich,\n  -b=c]'"), Some(vec![group(&["Zürich", "c"], None)]));
+    assert_eq!(
+        constraints_of(r"e'{\'+a=b,+c=d\': 2,\n  +a=e: 1}'"),
+        Some(vec![group(&["b", "d"], Some(2)), group(&["e"], Some(1))])
+    );
+    assert_eq!(constraints_of(r"e'[+a=\q]'"), None);
+}

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
+use crate::observation::zone::{Constraint, ConstraintKind, Zone};
 use crate::observation::{Node, Observation};
 use crate::plan::{Leaving, OldDirectory, Step};
 use crate::request::NodeRef;
@@ -394,52 +395,21 @@ fn check_observed_zone_need(case: &Case<'_>, observation: &Observation, report: 
     }
 }
 
-/// One constraint on a locality: `+key=value` requires a tier, and `-key=value` prohibits it.
-struct Term {
-    is_required: bool,
-    key: String,
-    value: String,
-}
-
-impl Term {
-    fn parse(text: &str) -> Option<Self> {
-        let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '\\'));
-        let (key, value) = text.strip_prefix(['+', '-'])?.split_once('=')?;
-        Some(Self { is_required: text.starts_with('+'), key: key.to_owned(), value: value.to_owned() })
-    }
-}
-
-/// Parses the constraints that a zone configuration sets itself into groups, each with its number of
-/// replicas. `{"+region=a": 1, "+region=b": 2}` has two groups. `[+region=a]` has one, whose number is `None`
-/// because it applies to all replicas. Ignores store attributes such as `+ssd`.
-fn constraint_groups(zone: &ZoneRow) -> Vec<(Vec<Term>, Option<usize>)> {
-    let sql = zone.raw_config_sql.as_deref().unwrap_or_default();
-    let Some((_, rest)) = sql.split_once("constraints = ") else { return Vec::new() };
-    let Some(open) = rest.find(['[', '{']) else { return Vec::new() };
-    let inner = rest.get(open + 1..).unwrap_or_default();
-    let inner = inner.split([']', '}']).next().unwrap_or_default();
-
-    // A count ends a group, as in `{"+a=b,+c=d": 1, "+e=f": 2}`.
+/// Returns the groups of constraints that a zone configuration sets itself, each with its number of replicas, or with
+/// `None` if it applies to all. Ignores store attributes such as `+ssd`.
+fn constraint_groups(zone: &ZoneRow) -> Vec<(Vec<Constraint>, Option<usize>)> {
     let mut groups = Vec::new();
-    let mut terms = Vec::new();
-    for piece in inner.split(',') {
-        let (text, count) = match piece.rsplit_once(':') {
-            Some((text, count)) => (text, count.trim().parse::<usize>().ok()),
-            None => (piece, None),
-        };
-        terms.extend(Term::parse(text));
-        if count.is_some() {
-            groups.push((std::mem::take(&mut terms), count));
+    for group in Zone::from_row(zone).constraints.known().into_iter().flatten() {
+        let tiers = Vec::from_iter(group.constraints.iter().filter(|term| !term.key.is_empty()).cloned());
+        if !tiers.is_empty() {
+            groups.push((tiers, group.count.map(|count| count as usize)));
         }
     }
-
-    groups.push((terms, None));
-    groups.retain(|(terms, _)| !terms.is_empty());
     groups
 }
 
-fn satisfies(locality: &Locality, terms: &[Term]) -> bool {
-    terms.iter().all(|term| locality.has(&term.key, &term.value) == term.is_required)
+fn satisfies(locality: &Locality, terms: &[Constraint]) -> bool {
+    terms.iter().all(|term| locality.has(&term.key, &term.value) == (term.kind == ConstraintKind::Required))
 }
 
 fn is_leaving_store(case: &Case<'_>, store: &StoreId) -> bool {
