@@ -1,6 +1,10 @@
 //! A string that must never be printed.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
 use serde::Deserialize;
@@ -51,6 +55,41 @@ pub fn redacted(env: &BTreeMap<String, String>) -> BTreeMap<&str, Secret> {
     env.keys().map(|name| (name.as_str(), Secret::new(""))).collect()
 }
 
+/// Hides the login and the query of each URL in the output of another program. Users put passwords and tokens there.
+pub fn redact_urls(text: &str) -> String {
+    text.split_inclusive(char::is_whitespace).map(redact_url).collect()
+}
+
+fn redact_url(word: &str) -> String {
+    let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+
+    let mut rest = match rest.rsplit_once('@') {
+        Some((_login, place)) => format!("[redacted]@{place}"),
+        None => rest.to_owned(),
+    };
+    if let Some(query) = rest.find('?') {
+        rest.replace_range(query + 1..rest.trim_end().len(), "[redacted]");
+    }
+    format!("{scheme}://{rest}")
+}
+
+/// The environment belongs to the whole process, so one cluster's password is kept from another's hooks too.
+static SECRET_VARIABLES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// Notes that an environment variable holds a secret. No program that the transports start inherits it afterwards.
+pub fn withhold_variable(name: &str) {
+    SECRET_VARIABLES.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+}
+
+/// Creates the command for a program on this machine, without the [withheld](withhold_variable) variables.
+pub fn command_without_secrets(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for name in SECRET_VARIABLES.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        command.env_remove(name);
+    }
+    command
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
@@ -68,5 +107,13 @@ mod tests {
         for content in [plain, utf8_with_byte_order_mark, utf16] {
             assert_eq!(super::Secret::from_password_file(content.to_vec()).unwrap().expose(), "a b");
         }
+    }
+
+    #[test]
+    fn urls_lose_their_login_and_their_query() {
+        assert_eq!(
+            super::redact_urls("get http://etl:p@ss@files/r.csv and s3://b/r?KEY=x\nfor me@home?"),
+            "get http://[redacted]@files/r.csv and s3://b/r?[redacted]\nfor me@home?"
+        );
     }
 }

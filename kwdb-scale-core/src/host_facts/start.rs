@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +103,9 @@ pub struct StartLine {
     pub join: Vec<Address>,
     /// Paths of `--store`.
     pub stores: Vec<String>,
+    /// The paths of `--ts-store`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ts_stores: Vec<String>,
     /// `--insecure`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub insecure: bool,
@@ -127,6 +131,9 @@ pub struct Described {
     /// enters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stores: Vec<String>,
+    /// The paths of `--ts-store`. They are compared only if `stores` are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ts_stores: Vec<String>,
     /// `--certs-dir`. `None` on an insecure host, and if `stores` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certs_dir: Option<String>,
@@ -178,6 +185,7 @@ impl StartLine {
             start_mode: arguments.mode.clone(),
             join: join.map(|at| Address::new(text(at))).collect(),
             stores: arguments.stores().map(text).collect(),
+            ts_stores: arguments.all("ts-store").map(text).collect(),
             insecure: arguments.is_set("insecure"),
             certs_dir: arguments.get("certs-dir").map(text),
             address: arguments.address().map(|at| Address::new(text(at.as_str()))),
@@ -227,6 +235,7 @@ impl StartLine {
         let what = self
             .security_mismatch(secure)
             .or_else(|| self.store_mismatch(&described.stores))
+            .or_else(|| self.ts_store_mismatch(described))
             .or_else(|| self.certs_dir_mismatch(described))
             .or_else(|| self.address_mismatch(described))
             .or_else(|| self.locality_mismatch(described))?;
@@ -283,6 +292,19 @@ impl StartLine {
             None => return None,
         };
         Some(format!("has {flag}, but the host is configured with {}", configured.join(", ")))
+    }
+
+    fn ts_store_mismatch(&self, described: &Described) -> Option<String> {
+        if described.stores.is_empty() {
+            return None;
+        }
+
+        // A directory inside a store has been checked for old data with that.
+        let is_checked = |own: &&String| {
+            described.ts_stores.iter().chain(&described.stores).any(|path| Path::new(own).starts_with(path))
+        };
+        let unconfigured = self.ts_stores.iter().find(|own| !is_checked(own))?;
+        Some(format!("has --ts-store={unconfigured}, which the ts_store of the host lacks"))
     }
 
     fn certs_dir_mismatch(&self, described: &Described) -> Option<String> {

@@ -4,6 +4,7 @@ use super::adapter::{Kwbase, READ_TIMEOUT};
 use crate::hosts::command::{KwbaseHost, output};
 use crate::hosts::owner;
 use crate::ports::{HostTransport, PortError};
+use crate::secret::redact_urls;
 
 const SCRIPT: &str = include_str!("log.sh");
 /// Number of last lines, and of last warnings and errors, that are shown.
@@ -49,7 +50,7 @@ fn tail_argv(file: String) -> [String; 5] {
 /// Picks the lines of a node's log that may explain a failure: the last few lines, and the last few warnings
 /// and errors. The end alone is not enough, because KWDB logs statistics every few seconds.
 fn excerpt(log: &str) -> Vec<String> {
-    let text = output::last_lines(log, usize::MAX);
+    let text = redact_urls(&output::last_lines(log, usize::MAX));
     // Drop the `[config]` lines: they show the command line and the environment, which may contain secrets.
     let lines: Vec<&str> = text.lines().filter(|line| !line.contains("[config]")).collect();
 

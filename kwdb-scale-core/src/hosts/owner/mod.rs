@@ -19,6 +19,7 @@ use crate::hosts::command::{CommandLine, KwbaseHost, Security, quote};
 use crate::hosts::probe::{RESTART_CHECK, SEES_ALL, users};
 use crate::hosts::reply;
 use crate::ports::{PortError, PortErrorKind};
+use crate::secret::redact_urls;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
 /// Returns the three arguments that tell the start and stop scripts what manages the node's process, such as
@@ -47,6 +48,7 @@ pub(crate) fn expected_start_values(host: &KwbaseHost) -> Described {
 
     Described {
         stores,
+        ts_stores: if has_paths { host.ts_store.clone() } else { Vec::new() },
         certs_dir: match &host.security {
             Security::Certs { certs_dir } if has_paths => Some(certs_dir.clone()),
             _ => None,
@@ -238,7 +240,7 @@ pub(crate) fn read_process(host: &HostName, owner: &Owner, stdout: &str) -> Resu
             "absent" => {
                 return fail(PortErrorKind::NotFound, format!("it does not exist ({rest}); check its name"));
             }
-            "failed" => return fail(PortErrorKind::CommandFailed, rest.to_owned()),
+            "failed" => return fail(PortErrorKind::CommandFailed, redact_urls(rest)),
             "end" => ended = true,
             _ => {}
         }
@@ -313,6 +315,32 @@ mod tests {
         while !is_locked() {
             assert!(std::time::Instant::now() < deadline, "nothing has locked {file:?}");
         }
+    }
+
+    /// The stand-in for `journalctl` has an old node's line, which it leaves out only if it is asked to.
+    #[test]
+    fn a_failed_start_quotes_only_its_own_output_without_secrets() {
+        const UNIT_THAT_FAILS: &str = r#"
+            id() { echo 0; }
+            systemctl() { case $3 in MainPID) echo MainPID=0 ;; LoadState) echo LoadState=loaded ;; ActiveState) echo ActiveState=failed ;; esac; }
+            journalctl() {
+                case $* in *--since=@[0-9]*) ;; *) echo 'joined, nodeID: 4' ;; esac
+                printf '%s\n' '[config] env: TOKEN=secret' 'ERROR: cannot reach http://u:secret@host/'
+            }
+        "#;
+        let mut host = KwbaseHost::new("n4", Security::Insecure);
+        host.owner = Owner::Systemd { unit: "kwdb-scale-test.service".into() };
+        let mut argv = action_argv(&host, "start");
+        argv[2].insert_str(0, UNIT_THAT_FAILS);
+
+        let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
+        let error = read_process(&host.name, &host.owner, &String::from_utf8(output.stdout).unwrap());
+
+        let error = error.err().unwrap().to_string();
+        assert!(
+            error.contains("cannot reach") && !error.contains("nodeID") && !error.contains("secret"),
+            "{error}"
+        );
     }
 
     const NO_NODE: &str = "0";

@@ -4,15 +4,21 @@ act=$1 settle=$2
 
 output() {
   if [ "$kind" = systemd ]; then
-    # The routine lines of systemd and sudo around each restart would hide the error.
-    $root journalctl -u "$name" -n 200 -o cat 2>/dev/null </dev/null |
-      grep -Ev '^(Starting|Started|Stopped|Failed to start) |: (Scheduled restart|Start request|Failed with result|Consumed) |^pam_|COMMAND=' |
+    # The routine lines of systemd and sudo around each restart would hide the error. KWDB's `[config]` lines can have secrets.
+    $root journalctl -u "$name" ${since:+"--since=@$since"} -n 200 -o cat 2>/dev/null </dev/null |
+      grep -Ev '^(Starting|Started|Stopped|Failed to start) |: (Scheduled restart|Start request|Failed with result|Consumed) |^pam_|COMMAND=|\[config\]' |
       tail -n 12
   else
-    $as "$engine" logs --tail 12 "$name" 2>&1 </dev/null
+    $as "$engine" logs ${since:+"--since=$since"} --tail 12 "$name" 2>&1 </dev/null | grep -vF '[config]'
   fi
 }
-[ "$act" != log ] || { output; exit 0; }
+# Prints the time at which the unit last left the state `inactive`, or at which the container last started.
+last_start() {
+  [ "$kind" = systemd ] || { inside '{{.State.StartedAt}}' | grep '^[0-9]'; return; }
+  began=$(export TZ=UTC && unit InactiveExitTimestamp) && [ -n "$began" ] && date -u -d "$began" +%s 2>/dev/null
+}
+# A reused host still has the output of its old node.
+[ "$act" != log ] || { since=$(last_start); output; exit 0; }
 if [ "$act" = enable ]; then
   said=$($root systemctl enable "$name" 2>&1 </dev/null)
   [ "$(systemctl is-enabled "$name" 2>/dev/null)" = enabled ] || say failed "it could not be enabled: $said"
@@ -30,6 +36,7 @@ if [ "$act" = look ]; then
   say pid "$main"
   end
 fi
+since=$(date +%s)
 if [ "$kind" = systemd ]; then
   # The node may join from here on, so no undo may remove its installation: see install/target.sh.
   record=/var/lib/kwdb-scale-install.${name%.service}

@@ -46,7 +46,7 @@ impl Launch {
             line.stores.push(DEFAULT_STORE.to_owned());
         }
         let surroundings = Surroundings { directory: self.directory.clone(), ..Surroundings::default() };
-        for path in line.stores.iter_mut().chain(&mut line.certs_dir) {
+        for path in line.stores.iter_mut().chain(&mut line.ts_stores).chain(&mut line.certs_dir) {
             *path = surroundings.absolute(path);
         }
         Some(line)

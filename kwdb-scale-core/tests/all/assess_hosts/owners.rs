@@ -108,6 +108,8 @@ fn refuses_a_unit_whose_flags_contradict_the_configuration() {
 
     let extra_store = StartLine { stores: vec![STORE.into(), "/data/old".into()], ..valid_command() };
     assert_command_refused(&mut scene, Some(extra_store), &["has --store=/data/old", STORE]);
+    let series = StartLine { ts_stores: vec!["/ssd".into()], ..valid_command() };
+    assert_command_refused(&mut scene, Some(series), &["has --ts-store=/ssd"]);
     let no_store = StartLine { stores: Vec::new(), ..valid_command() };
     assert_command_refused(&mut scene, Some(no_store), &["has no --store", STORE]);
 

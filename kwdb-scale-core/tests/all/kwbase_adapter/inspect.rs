@@ -303,6 +303,7 @@ async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
     // `described_for` configures a host with these values and the time-series directory /ts.
     let configuration = Described {
         stores: vec!["/var/lib/kaiwudb".into()],
+        ts_stores: vec!["/ts".into()],
         certs_dir: Some("/certs".into()),
         address: Some("10.0.0.4:26257".into()),
         listen_addr: Some("n4:26257".into()),
@@ -315,7 +316,8 @@ async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
 
     // Without an `exec_prefix`, the paths on a container's command line are internal to it and cannot be
     // compared.
-    let without_paths = Described { stores: Vec::new(), certs_dir: None, ..configuration };
+    let without_paths =
+        Described { stores: Vec::new(), ts_stores: Vec::new(), certs_dir: None, ..configuration };
     assert_eq!(described_for(container(), NO_EXEC_PREFIX).await, Some(without_paths));
 }
 

@@ -176,6 +176,7 @@ fn complete_machine() -> facts::Machine {
             start_mode: Some(StartMode::MultiReplica),
             join: vec!["n1".into()],
             stores: vec!["/data".into()],
+            ts_stores: vec!["/ts".into()],
             insecure: true,
             certs_dir: Some("/certs".into()),
             address: Some("n7:26257".into()),
@@ -189,6 +190,7 @@ fn complete_machine() -> facts::Machine {
     complete.owner = Owner::Container { engine: "docker".into(), name: "kwdb6".into() };
     complete.described = Some(Described {
         stores: vec!["/data".into()],
+        ts_stores: vec!["/ts".into()],
         certs_dir: Some("/certs".into()),
         address: Some("n7:26257".into()),
         listen_addr: Some("0.0.0.0:26257".into()),
