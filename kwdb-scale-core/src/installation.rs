@@ -41,6 +41,9 @@ pub struct Installation {
     /// The limits that are copied, for display, such as `CPUQuota=200%`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<String>,
+    /// The lines that have the model's address outside of KWDB's flags, each with what the copy makes of it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unclear_lines: Vec<String>,
     /// The node's container, if the unit runs one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Box<NewContainer>>,

@@ -203,6 +203,13 @@ pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
             problems.push(Problem::new(message).cure(cure));
         }
 
+        if !installation.unclear_lines.is_empty() {
+            let message =
+                format!("the service of {model_name} has its address in lines that are no flags of KWDB");
+            let cure = format!("check what each line means, and correct it on host {host} afterwards");
+            problems.push(Problem::new(message).evidence(installation.unclear_lines.clone()).cure(cure));
+        }
+
         let lines = describe_differing_members(cx, model);
         if !lines.is_empty() {
             let message =

@@ -133,6 +133,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             paths: paths_to_create(&recipe, &found, &existing),
             command: Some(recipe.command.clone()),
             limits,
+            unclear_lines: recipe.unclear.clone(),
             container: container.map(Box::new),
             existing,
         })

@@ -17,6 +17,7 @@ mod own_flags;
 mod pieces;
 mod recipe;
 mod remote;
+mod rename;
 mod service;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,8 @@
 //! The installation of a member, as `model.sh` reports it.
 
+use std::collections::BTreeMap;
+use std::path::Path;
+
 use crate::hosts::reply::{Reply, keyed};
 
 #[derive(Clone)]
@@ -25,6 +28,7 @@ pub(super) struct Service {
     pub(super) user: String,
     pub(super) group: String,
     pub(super) home: String,
+    pub(super) closed: Closed,
 }
 
 /// The files that belong to a program.
@@ -42,6 +46,26 @@ pub(super) struct Files {
     pub(super) texts: Vec<Text>,
     /// The directory of the programs, unless other software shares it.
     pub(super) top: Option<String>,
+    pub(super) closed: Closed,
+}
+
+/// The paths that fewer users can read than the modes of their files say, each with the permission bits that a copy
+/// of those files may keep. The directories of a copy are public.
+#[derive(Clone, Default)]
+pub(super) struct Closed(BTreeMap<String, u32>);
+
+impl Closed {
+    const ALL: u32 = 0o777;
+
+    fn note(&mut self, kind: &str, path: &str) {
+        let bits = if kind == "root-only" { 0o700 } else { 0o770 };
+        *self.0.entry(path.to_owned()).or_insert(Self::ALL) &= bits;
+    }
+
+    pub(super) fn allowed_bits(&self, path: &str) -> u32 {
+        let limits = Path::new(path).ancestors().filter_map(|above| self.0.get(above.to_str()?));
+        limits.fold(Self::ALL, |allowed, limit| allowed & limit)
+    }
 }
 
 fn parse_mode(octal: &str) -> Option<u32> {
@@ -91,6 +115,7 @@ impl Service {
                     let (id, bytes) = image.split_once(' ').ok_or(MALFORMED)?;
                     service.image = Some((id.to_owned(), bytes.parse().map_err(|_| MALFORMED)?));
                 }
+                (_, Some((kind @ ("private" | "root-only"), path))) => service.closed.note(kind, path),
                 (_, Some(("free", bytes))) => service.free = bytes.parse().ok(),
                 (_, Some(("maps", count))) => service.max_map_count = count.parse().ok(),
                 (_, Some(("user", name))) => name.clone_into(&mut service.user),
@@ -129,6 +154,7 @@ impl Files {
                 (Some(("R", path)), _) => {
                     return Err(format!("{path} cannot be read; set sudo = true for the host"));
                 }
+                (_, Some((kind @ ("private" | "root-only"), path))) => files.closed.note(kind, path),
                 (_, Some(("top", path))) => files.top = Some(path.to_owned()),
                 (_, Some(("real-top", path))) => real_top = Some(format!("{path}/")),
                 _ => {}

@@ -1,9 +1,24 @@
 # Reads the installation of a member. The first argument selects what is read. Only the archive of an image is ever written.
 readable() { [ -r "$1" ] || fail "$1 cannot be read; set sudo = true for the host"; }
-text() { readable "$2"; emit "$1$(stat -L -c %a -- "$2") $2"; tr -d '\000' <"$2"; printf '\0'; }
+# An expression of `find` that reports what only root can enter or read, and the other directories that are not public.
+closed='( -uid 0 ( -type d ! -perm -001 ( -gid 0 -o ! -perm -010 ) -o -type f ! -perm -004 ( -gid 0 -o ! -perm -040 ) )
+  -printf Kroot-only\040%p\0 -o -type d ! -perm -001 -printf Kprivate\040%p\0 )'
+# Reports a path as closed if it is, or if a directory above it or above its target is.
+# shellcheck disable=SC2086
+report_closed() {
+  file=$1
+  set --
+  for dir in "$file" "$(readlink -f -- "$file")"; do
+    while [ "${dir#/}" != "$dir" ]; do set -- "$@" "$dir"; dir=${dir%/*}; done
+  done
+  [ $# -gt 0 ] || return 0
+  for kind in $(find -H "$@" -maxdepth 0 $closed | tr '\0' '\n' | sed -n 's|^\(K[a-z-]*\) /.*|\1|p'); do emit "$kind $file"; done
+}
+text() { readable "$2"; report_closed "$2"; emit "$1$(stat -L -c %a -- "$2") $2"; tr -d '\000' <"$2"; printf '\0'; }
 # Lists the directory of the programs. The arguments are an expression of `find`.
 list_top() {
   find -H "$top" -mindepth 1 "$@" || fail "$top cannot be read; set sudo = true for the host"
+  report_closed "$top"
   emit "Ktop $top"
   emit "Kreal-top $(readlink -f -- "$top")"
   grep -hs "^$top/" /etc/ld.so.conf.d/*.conf | while IFS= read -r path; do emit "N$path"; done
@@ -57,7 +72,8 @@ files)
     core 'core.[0-9]*' 'core-*' deploy.cfg; do
     set -- "$@" -iname "$name" -o
   done
-  set -- \( "$@" -type d -exec test -e {}/CURRENT -o -e {}/kwbase.start_mode \; \) -prune -o \
+  # shellcheck disable=SC2086
+  set -- \( "$@" -type d -exec test -e {}/CURRENT -o -e {}/kwbase.start_mode \; \) -prune -o $closed -false -o \
     -type f -size -128 -exec grep -qIs -e '^-----BEGIN .*PRIVATE KEY' {} \; -o \
     -type f -name 'kw-*.sh' -o \
     -type f ! -readable -printf 'R%p\0' -o -type f -printf 'F%m %s %p\0' -o \( -type b -o -type c \) -printf 'B%p\0' -o \
@@ -66,7 +82,9 @@ files)
   /kaiwudb) in_image "$named" || list_top "$@" ;;
   '' | /usr | /usr/local | /opt | /srv | /root | "$home")
     # Other software shares this directory.
-    for path in "$program" "$top"/lib/libkwdbts2.so "$top"/lib/libcommon.so; do [ ! -e "$path" ] || find "$path" "$@" || exit 1; done
+    for path in "$program" "$top"/lib/libkwdbts2.so "$top"/lib/libcommon.so; do
+      [ ! -e "$path" ] || { report_closed "$path"; find "$path" "$@"; } || exit 1
+    done
     ;;
   *) list_top "$@" ;;
   esac

@@ -28,6 +28,7 @@ pub(super) struct Recipe {
     pub(super) compose_plugin: Option<String>,
     /// The start command for display.
     pub(super) command: String,
+    pub(super) unclear: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -95,7 +96,8 @@ pub(super) fn recipe(
         ));
     }
 
-    let Adapted { service, max_map_count, missing, command } = unit::adapt(model, host, join, tools)?;
+    let Adapted { service, max_map_count, missing, command, unclear } =
+        unit::adapt(model, host, join, tools)?;
     if let Some(name) = [&service.user, &service.group].into_iter().find(|name| !is_plain_account_name(name))
     {
         return Err(format!("its unit runs as '{name}', which is not a plain account name"));
@@ -105,7 +107,8 @@ pub(super) fn recipe(
     add_service_files(&mut texts, &service, unit)?;
 
     let programs = files.programs.iter().map(|(path, mode, bytes)| {
-        (path.clone(), PathKind::Program { bytes: *bytes, mode: permissions_of_copy(*mode) })
+        let mode = permissions_of_copy(*mode) & files.closed.allowed_bits(path);
+        (path.clone(), PathKind::Program { bytes: *bytes, mode })
     });
     let mut paths: BTreeMap<String, PathKind> = programs.collect();
     paths.extend(texts.iter().map(|file| (file.path.clone(), PathKind::Configuration)));
@@ -120,7 +123,7 @@ pub(super) fn recipe(
     }
 
     let compose_plugin = tools.get("compose plugin").cloned();
-    Ok(Recipe { paths, texts, max_map_count, service, missing, compose_plugin, command })
+    Ok(Recipe { paths, texts, max_map_count, service, missing, compose_plugin, command, unclear })
 }
 
 /// Returns the new host's text files other than its service: the model's helper scripts and the records of
@@ -135,7 +138,7 @@ fn helper_files(files: &Files, service: &Service, host: &KwbaseHost, join: &[Add
     }
 
     for file in &mut texts {
-        file.mode = permissions_of_copy(file.mode);
+        file.mode = permissions_of_copy(file.mode) & files.closed.allowed_bits(&file.path);
     }
     texts
 }
@@ -146,7 +149,7 @@ fn add_service_files(texts: &mut Vec<Text>, service: &Service, unit: &str) -> Re
     {
         // A file may be listed twice, such as an environment file that the unit and the container share.
         texts.retain(|other| other.path != file.path);
-        texts.push(copy_for_root(file, file.path.clone()));
+        texts.push(copy_for_root(service, file, file.path.clone()));
     }
 
     let (main, drop_ins) = service.units.split_first().ok_or("it has no unit")?;
@@ -157,16 +160,16 @@ fn add_service_files(texts: &mut Vec<Text>, service: &Service, unit: &str) -> Re
 
     let unit = format!("{UNITS}/{}.service", unit.trim_end_matches(".service"));
     for file in drop_ins {
-        texts.push(copy_for_root(file, format!("{unit}.d/{}", file_name(&file.path))));
+        texts.push(copy_for_root(service, file, format!("{unit}.d/{}", file_name(&file.path))));
     }
-    texts.push(copy_for_root(main, unit));
+    texts.push(copy_for_root(service, main, unit));
     Ok(())
 }
 
 /// Copies a file that only systemd or docker-compose reads, as root. It is private unless the original is
 /// public.
-fn copy_for_root(file: &Text, path: String) -> Text {
-    let is_public = file.mode & 0o004 != 0;
+fn copy_for_root(service: &Service, file: &Text, path: String) -> Text {
+    let is_public = file.mode & service.closed.allowed_bits(&file.path) & 0o004 != 0;
     let mode = if is_public { 0o644 } else { 0o600 };
     Text { path, mode, text: file.text.clone() }
 }

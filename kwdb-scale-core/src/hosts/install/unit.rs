@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::container;
 use super::flags::{self, Flags};
 use super::model::Service;
-use super::own_flags::{is_local, options, own_flags, refused_flag};
+use super::own_flags::{options, own_flags, refused_flag};
+use super::rename::Renaming;
 use super::service::Line;
 use crate::hosts::command::{KwbaseHost, quote};
 use crate::start_command::compose::{Compose, ComposeCommand};
@@ -41,6 +42,8 @@ pub(super) struct Adapted {
     pub(super) missing: BTreeSet<&'static str>,
     /// Its start command for display.
     pub(super) command: String,
+    /// See [`Installation::unclear_lines`](crate::installation::Installation::unclear_lines).
+    pub(super) unclear: Vec<String>,
 }
 
 /// Returns the model's service, adapted to `host`. The error says what in it cannot be adapted.
@@ -65,12 +68,21 @@ pub(super) fn adapt(
         host_flags = container::adapt(&mut file.text, &arguments, host_flags)?;
     }
 
-    // Replaces the model's host name or IP address with the new host's.
-    let rename = |text: &str| match (arguments.address(), host.rpc_address()) {
-        (Some(old), Some(new)) if !is_local(&old) => flags::replace_host(text, old.host(), new.host()),
-        _ => text.to_owned(),
-    };
-    set_flags(&mut service, &host_flags, &rename)?;
+    let renaming = Renaming::new(&arguments, &model.arguments_on_machine(), host, join);
+    let mut unclear = Vec::new();
+    let files =
+        service.units.iter_mut().chain(&mut service.environments).chain(&mut service.container_environment);
+    for file in files {
+        file.text = renaming.apply_to_file(file, &mut unclear);
+    }
+    unclear.dedup();
+
+    // The paths in a container are the same on every host.
+    let runs_container = service.compose_file.is_some();
+    let rename =
+        |text: &str| if runs_container { renaming.replace_address(text) } else { renaming.apply(text) };
+    edit_compose_command(&mut service, rename)?;
+    set_flags(&mut service, &host_flags)?;
     verify_flags(model, &service, &host_flags, &rename)?;
 
     if let Ok(of_copy) = SharedFlags::from_arguments(&service.arguments())
@@ -84,7 +96,7 @@ pub(super) fn adapt(
     }
 
     let command = redacted_command(&service, &host_flags, &options(host));
-    let mut adapted = Adapted { service, max_map_count: None, missing: BTreeSet::new(), command };
+    let mut adapted = Adapted { service, max_map_count: None, missing: BTreeSet::new(), command, unclear };
     adapted.adapt_directives(tools)?;
     Ok(adapted)
 }
@@ -92,9 +104,7 @@ pub(super) fn adapt(
 /// Gives a copy of the model's service the new host's flags. A flag such as `--store` is replaced wherever
 /// the model has it: in the unit, an environment file or the Compose file. One that the model lacks is
 /// appended to the start command.
-///
-/// `own` has the new host's flags, and `rename` puts its name in place of the model's in a text.
-fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String) -> Result<(), String> {
+fn set_flags(service: &mut Service, own: &Flags) -> Result<(), String> {
     const SHORT: &[(&str, &str)] = &[("-s", "store"), ("-j", "join")];
     // A unit must spell `%` as `%%`, as in `--cache=25%%`.
     let mut escaped = own.clone();
@@ -105,7 +115,7 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
     }
 
     for file in service.environments.iter_mut().chain(&mut service.container_environment) {
-        file.text = flags::replace(&rename(&file.text), own, &[]);
+        file.text = flags::replace(&file.text, own, &[]);
     }
     for unit in &mut service.units {
         let edit = |line: Line| match line.directive() {
@@ -113,9 +123,9 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
             Some(("Environment", _)) => flags::replace(&line.text, &escaped, &[]),
             _ => line.text,
         };
-        unit.text = Line::parse_all(&rename(&unit.text)).into_iter().map(edit).collect();
+        unit.text = Line::parse_all(&unit.text).into_iter().map(edit).collect();
     }
-    edit_compose_command(service, |start| flags::replace(&rename(start), own, SHORT))?;
+    edit_compose_command(service, |start| flags::replace(start, own, SHORT))?;
 
     let present = service.arguments();
     let spell_missing = |all: &Flags| -> String {
@@ -137,7 +147,7 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
 /// environment file.
 ///
 /// `copy` must have the new host's flags, which `own` lists. Its other flags must equal those of `model` once
-/// `rename` has replaced the model's host name, and no argument may be empty.
+/// `rename` has replaced the model's address and directories, and no argument may be empty.
 fn verify_flags(
     model: &Service,
     copy: &Service,
@@ -274,7 +284,7 @@ fn compose_tool_name(program: &str) -> &'static str {
 /// line in the error.
 fn check_directive_is_safe(key: &str, value: &str, place: &str) -> Result<(), String> {
     if is_command(key, value) && key != "ExecStart" && !is_kill(value) {
-        return Err(format!("{place} has a command that is not known to be safe: {key}={value}"));
+        return Err(format!("{place} has a command in {key} that is not known to be safe"));
     }
     // For example, `DynamicUser=yes` is refused, but `DynamicUser=no` is harmless.
     if REFUSED_DIRECTIVES.contains(&key) && !["", "no", "false"].contains(&value) {

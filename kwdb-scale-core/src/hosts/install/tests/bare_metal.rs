@@ -428,3 +428,62 @@ fn mutated_units_and_environment_files_cause_no_panic() {
     assert_eq!(copy_reply(&reply), Ok(()));
     crate::testing::mutation::survives(&[&reply], |text| drop(copy_reply(text)));
 }
+
+#[test]
+fn lines_that_name_the_models_store_or_list_all_machines_are_adapted() {
+    let mut host = new_host();
+    host.stores = vec![StoreSpec::new("/data/a"), StoreSpec::new("/data/b")];
+    let drop_in = "[Service]
+ReadWritePaths=-/var/lib/kaiwudb /var/lib/kaiwudb-exports
+PIDFile=/var/lib/kaiwudb/pid
+IPAddressAllow=10.0.0.1
+Environment=NO_PROXY=10.0.0.1,10.0.0.2
+";
+    let environment = "PEERS=10.0.0.1,10.0.0.2\nSELF=10.0.0.1\n";
+
+    let recipe = copy_units(&[INSTALLER_UNIT, drop_in], environment, &model_files(), &host).unwrap();
+
+    let adapted = "[Service]
+ReadWritePaths=-/data/a /var/lib/kaiwudb-exports /data/b
+PIDFile=/data/a/pid
+IPAddressAllow=10.0.0.1 10.0.0.4
+Environment=NO_PROXY=10.0.0.1,10.0.0.4,10.0.0.2
+";
+    assert_eq!(text_of(&recipe, &format!("{UNIT}.d/1.conf")), adapted);
+    assert_eq!(text_of(&recipe, ENVIRONMENT), "PEERS=10.0.0.1,10.0.0.2\nSELF=10.0.0.4\n");
+
+    let places = Vec::from_iter(recipe.unclear.iter().map(|line| line.split(' ').next().unwrap()));
+    assert_eq!(places, [format!("{ENVIRONMENT}:1"), format!("{ENVIRONMENT}:2")]);
+}
+
+#[test]
+fn a_file_in_a_closed_directory_is_not_public_on_the_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let top = dir.path().canonicalize().unwrap();
+    let at = |name: &str| top.join(name).display().to_string();
+    for (name, mode) in [("bin/kwbase", 0o755), ("conf/pgpass", 0o700)] {
+        let parent = top.join(name).parent().unwrap().to_owned();
+        std::fs::create_dir(&parent).unwrap();
+        std::fs::write(at(name), "x").unwrap();
+        std::fs::set_permissions(at(name), std::fs::Permissions::from_mode(0o644)).unwrap();
+        std::fs::set_permissions(parent, std::fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    let others_may_read = |mode_of_top, name| {
+        std::fs::set_permissions(&top, std::fs::Permissions::from_mode(mode_of_top)).unwrap();
+        let [shell, words @ ..] = sh(MODEL);
+        let mut listing = std::process::Command::new(shell);
+        let output = listing.args(words).args(["files", &at("bin/kwbase"), "/home/db"]).output().unwrap();
+        let files = Files::parse(&Reply::read(&String::from_utf8(output.stdout).unwrap())).unwrap();
+
+        let host = KwbaseHost { program: at("bin/kwbase"), ..new_host() };
+        let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &files, &host).unwrap();
+        matches!(recipe.paths[&at(name)], PathKind::Program { mode, .. } if mode & 0o004 != 0)
+    };
+
+    assert!(!others_may_read(0o755, "conf/pgpass"));
+    assert!(!others_may_read(0o750, "bin/kwbase"));
+
+    let is_public = |path: &std::path::Path| path.metadata().unwrap().permissions().mode() & 0o001 != 0;
+    assert_eq!(others_may_read(0o755, "bin/kwbase"), top.ancestors().all(is_public));
+}
