@@ -91,6 +91,7 @@
 //! | [`hook`] | the moments of an operation at which its caller acts |
 //! | [`warning`] | what a person should know about an operation, even if it succeeds |
 //! | [`start_command`] | the flags with which a node was started |
+//! | [`file`](mod@file) | reads of a limited size |
 //! | [`secret`] | text that never prints |
 //! | [`words`] | sizes and durations as messages show them |
 //! | [`ports`] | the I/O traits that other crates implement |
@@ -122,6 +123,7 @@ pub mod diagnosis;
 pub mod encoding;
 pub mod execute;
 pub mod fact;
+pub mod file;
 pub mod forecast;
 pub mod health;
 pub mod hook;

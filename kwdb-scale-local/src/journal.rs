@@ -9,11 +9,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
 use kwdb_scale_core::execute::journal::{CodecError, JournalRecord, decode, encode};
+use kwdb_scale_core::file::read_up_to;
 use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, async_trait};
 
 use crate::error::{blocking, file_error};
 use crate::files::{make_directory, sync_directory};
-use crate::text::{LARGEST_MIB, read_up_to};
+use crate::text::LARGEST_MIB;
 
 pub(crate) const EXTENSION: &str = "jsonl";
 

@@ -1,10 +1,11 @@
 //! Reads text files in the encodings and line endings that editors produce.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
 use kwdb_scale_core::encoding::decode;
+use kwdb_scale_core::file::read_up_to;
 
 /// The limit for plans and journals, in MiB.
 pub(crate) const LARGEST_MIB: u64 = 256;
@@ -26,26 +27,6 @@ pub fn read_text(file: &Path) -> io::Result<String> {
 /// See [`read_text`].
 pub fn read_text_up_to(file: &Path, mib: u64) -> io::Result<String> {
     decode(read_up_to(&File::open(file)?, mib)?)
-}
-
-pub(crate) fn read_up_to(file: &File, mib: u64) -> io::Result<Vec<u8>> {
-    let limit = mib.saturating_mul(1 << 20);
-    if file.metadata()?.len() > limit {
-        return Err(too_large_error(mib));
-    }
-
-    // A pipe or a device reports no length, so limit the read as well.
-    let mut content = Vec::new();
-    file.take(limit.saturating_add(1)).read_to_end(&mut content)?;
-    if content.len() as u64 > limit {
-        return Err(too_large_error(mib));
-    }
-    Ok(content)
-}
-
-fn too_large_error(mib: u64) -> io::Error {
-    let message = format!("it is larger than the limit of {mib} MiB; check that it is the right file");
-    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Reads the local files that the configuration names, without ever blocking indefinitely.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
+use kwdb_scale_core::file::read_up_to;
 use rustix::fs::{Mode, OFlags, open};
 
 /// Size limit for a file. It is enough for a known_hosts file with 100,000 hosts.
@@ -27,13 +28,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other(format!("it is {kind}: name a regular file")));
     }
 
-    let limit = LARGEST_MIB << 20;
-    let mut content = Vec::new();
-    file.take(limit + 1).read_to_end(&mut content)?;
-    if content.len() as u64 > limit {
-        return Err(io::Error::other(format!("it has more than {LARGEST_MIB} MiB: name the right file")));
-    }
-    Ok(content)
+    read_up_to(&file, LARGEST_MIB)
 }
 
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
@@ -52,14 +47,12 @@ mod tests {
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
 
         for (path, why) in [
-            (pipe.as_path(), "is a pipe"),
-            (dir.path(), "is a directory"),
-            (Path::new("/dev/zero"), "more than 64 MiB"),
+            (pipe.as_path(), "for every connection: name "),
+            (dir.path(), "is a directory: name "),
+            (Path::new("/dev/zero"), "limit of 64 MiB; check"),
         ] {
             let error = read(path).unwrap_err().to_string();
-            // The advice follows the reason, as in ": name a regular file".
             assert!(error.contains(why), "{error}");
-            assert!(error.contains(": name "), "{error}");
         }
 
         // A device that ends can be read.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::certificate::Certificate;
+use kwdb_scale_core::file::read_credentials;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::Address;
@@ -144,7 +145,7 @@ impl Pem {
     pub(crate) fn read(&self, what: &str) -> Result<Vec<u8>, PortError> {
         match self {
             Self::Text(text) => Ok(text.expose().as_bytes().to_vec()),
-            Self::File(path) => std::fs::read(path).map_err(|e| {
+            Self::File(path) => read_credentials(path).map_err(|e| {
                 let message = format!("{what} '{}' cannot be read: {e}", path.display());
                 PortError::new(PortErrorKind::NotFound, message).with_source(e)
             }),

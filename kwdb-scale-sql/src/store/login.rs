@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kwdb_scale_core::file::read_credentials;
 use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::secret::Secret;
 use tokio::task::spawn_blocking;
@@ -44,7 +45,7 @@ fn read_first_line(file: &Path) -> Option<Secret> {
         return None;
     }
 
-    let password = std::fs::read(file).and_then(Secret::from_password_file);
+    let password = read_credentials(file).and_then(Secret::from_password_file);
     password.ok().filter(|password| !password.expose().is_empty())
 }
 

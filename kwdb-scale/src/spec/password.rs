@@ -1,9 +1,9 @@
 //! Reading a password from the file or environment variable that the configuration names. `cluster.toml`
 //! never contains one.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use kwdb_scale_core::file::read_credentials;
 use kwdb_scale_core::secret::Secret;
 
 use super::paths::path_to_read;
@@ -24,7 +24,7 @@ pub(super) fn password(
         }
         (Some(file), None) => {
             let file = path_to_read(base, &file);
-            fs::read(&file).and_then(Secret::from_password_file).map_err(|e| {
+            read_credentials(&file).and_then(Secret::from_password_file).map_err(|e| {
                 format!(
                     "{table}: {key}_file '{}' cannot be read: {e}; put the password there",
                     file.display()

@@ -548,3 +548,16 @@ tls = false
 
     crate::mutation::survives(&[by_hand, lab, &with_hooks_and_store], |text| drop(parse(text)));
 }
+
+/// Comparing each pair of these would take many minutes.
+#[test]
+fn two_hosts_with_one_address_are_found_among_very_many() {
+    let table = |name: u16, port: u16| {
+        format!("[[host]]\nname = \"h{name}\"\nadvertise_addr = \"10.1.0.1:{port}\"\n")
+    };
+    let hosts = String::from_iter((1..=20_000).map(|number| table(number, number)));
+
+    let why = parse(&format!("{MINIMAL}\n{hosts}{}", table(0, 7))).err().unwrap();
+
+    assert!(why.contains("hosts h7 and h0 have the same address"), "{why}");
+}
