@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
@@ -14,7 +14,8 @@ use crate::error::file_error;
 pub(crate) fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), PortError> {
     let failed = |e| file_error(format!("'{}' cannot be written", path.display()), e);
     // If `metadata` fails, the path is missing or a dangling link, or the write below fails too.
-    if let Ok(found) = fs::metadata(path)
+    let replaced = fs::metadata(path).ok();
+    if let Some(found) = &replaced
         && !found.is_file()
     {
         let what = if found.is_dir() { "a directory" } else { "not a regular file" };
@@ -26,6 +27,11 @@ pub(crate) fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), PortErro
     let mut temporary =
         tempfile::Builder::new().prefix(".kwdb-scale-").suffix(".tmp").tempfile_in(&dir).map_err(failed)?;
     temporary.write_all(content).map_err(failed)?;
+    if let Some(found) = replaced {
+        let failed =
+            |e| file_error(format!("'{}' was not written: it cannot be given its owner", path.display()), e);
+        fchown(temporary.as_file(), Some(found.uid()), Some(found.gid())).map_err(failed)?;
+    }
     // Set the mode through the descriptor, so that the umask does not apply.
     temporary.as_file().set_permissions(Permissions::from_mode(mode & 0o7777)).map_err(failed)?;
     temporary.as_file().sync_all().map_err(failed)?;

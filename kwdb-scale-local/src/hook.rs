@@ -1,32 +1,31 @@
 //! Runs the commands of `[hooks]`, which are the caller's own programs.
 
-use std::process::Command as StdCommand;
-
 use kwdb_scale_core::ports::{Command, PortError, PortErrorKind};
+use kwdb_scale_core::secret::{command_without_secrets, redact_urls};
 
 use crate::launch::program;
-use crate::run::{Capture, Finished, Keep, run_prepared};
+use crate::run::{Capture, Finished, Keep, ProcessGroup, run_to_end};
 
 /// The number of characters of each output that an error includes.
 const SHOWN_CHARS: usize = 600;
 /// The number of bytes of each output that are kept, which allows for white space at its end.
 const KEPT_BYTES: usize = 64 << 10;
 
-/// Runs a command in the environment of this process, without the variables in `secrets`.
+/// Runs a command in the environment of this process, without its secrets. The command ends with this process,
+/// even if that is killed.
 ///
 /// # Errors
 /// If the command cannot be started, fails, or exceeds its deadline. The message includes the end of both
 /// outputs.
 #[doc(hidden)]
-pub async fn run_hook(mut command: Command, secrets: &[String]) -> Result<(), PortError> {
+pub async fn run_hook(mut command: Command) -> Result<(), PortError> {
     command.output_cap = KEPT_BYTES;
-    let mut prepared = StdCommand::new(program(&command)?);
+    let mut prepared = command_without_secrets(program(&command)?);
     prepared.args(command.argv.iter().skip(1)).envs(&command.env);
-    for name in secrets {
-        prepared.env_remove(name);
-    }
+    let mut group = ProcessGroup::launch(&command, prepared).await?;
+    group.end_with_this_process()?;
 
-    let Finished { end, stdout, stderr } = run_prepared(&command, prepared, Keep::End, None).await?;
+    let Finished { end, stdout, stderr } = run_to_end(&command, group, Keep::End, None).await?;
     let (kind, reason) = match end {
         Some(end) if end.success() => return Ok(()),
         Some(end) => (PortErrorKind::Other, end.to_string()),
@@ -45,7 +44,7 @@ pub async fn run_hook(mut command: Command, secrets: &[String]) -> Result<(), Po
 
 /// Returns the end of an output, unless it is blank.
 fn output_tail(output: Capture) -> Option<String> {
-    let text = output.into_text();
+    let text = redact_urls(&output.into_text());
     let text = text.trim();
     if text.is_empty() {
         return None;
@@ -64,7 +63,7 @@ mod tests {
 
     async fn error_of(script: &str) -> PortError {
         let command = Command::new(["sh", "-c", script]).deadline(Duration::from_secs(600));
-        run_hook(command, &[]).await.unwrap_err()
+        run_hook(command).await.unwrap_err()
     }
 
     #[tokio::test]

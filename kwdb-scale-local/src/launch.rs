@@ -5,6 +5,7 @@ use std::process::Command as StdCommand;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, CommandEnd, PortError, PortErrorKind};
+use kwdb_scale_core::secret::command_without_secrets;
 
 /// Number of retries after "text file busy". A newly written executable can be busy for a moment, if another
 /// thread forked meanwhile and its child still holds the descriptor.
@@ -21,7 +22,7 @@ pub(crate) fn program(command: &Command) -> Result<&str, PortError> {
 
 /// Builds the command with its arguments and environment. The caller sets up stdin, stdout and stderr.
 pub(crate) fn build_command(command: &Command) -> Result<StdCommand, PortError> {
-    let mut prepared = StdCommand::new(program(command)?);
+    let mut prepared = command_without_secrets(program(command)?);
     prepared.args(command.argv.iter().skip(1));
 
     // `kwbase` takes defaults for its flags from these variables, so ours must not reach it.

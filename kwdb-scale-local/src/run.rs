@@ -7,6 +7,7 @@ use std::process::{Command as StdCommand, Stdio};
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, CommandEnd, CommandOutput, PortError, PortErrorKind};
+use kwdb_scale_core::secret::command_without_secrets;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin};
@@ -39,8 +40,8 @@ pub(crate) struct Finished {
 /// Runs a command on this machine and collects its output. `running` is held until the command has ended: the
 /// transport's `wait_idle` returns only once all such receivers have been dropped.
 pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Result<CommandOutput, PortError> {
-    let Finished { end, stdout, stderr } =
-        run_prepared(command, build_command(command)?, Keep::Start, Some(running)).await?;
+    let group = ProcessGroup::launch(command, build_command(command)?).await?;
+    let Finished { end, stdout, stderr } = run_to_end(command, group, Keep::Start, Some(running)).await?;
     // A command has no exit status if it was terminated at its deadline.
     let Some(end) = end else {
         let program = program(command)?;
@@ -54,16 +55,14 @@ pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Resu
     Ok(CommandOutput { end, stdout: stdout.into_text(), stderr: stderr.into_text(), truncated })
 }
 
-/// Runs `prepared` with the input and the limits of `command`. `keep` says which end of an output is kept if
+/// Supervises a `group` with the input and the limits of `command`. `keep` says which end of an output is kept if
 /// it exceeds the cap. `running` is held until the command has ended, so that `wait_idle` waits for it.
-pub(crate) async fn run_prepared(
+pub(crate) async fn run_to_end(
     command: &Command,
-    prepared: StdCommand,
+    group: ProcessGroup,
     keep: Keep,
     running: Option<watch::Receiver<()>>,
 ) -> Result<Finished, PortError> {
-    let group = ProcessGroup { leader: launch(command, prepared).await? };
-
     // A separate task terminates the group gracefully if this future is dropped. It notices that because
     // `caller` is dropped too.
     let (caller, caller_gone) = oneshot::channel();
@@ -200,11 +199,30 @@ async fn write_stdin(pipe: Option<ChildStdin>, bytes: &[u8]) {
 
 /// A command and its process group. Dropping this while the command runs kills the group, which happens only
 /// when the runtime shuts down.
-struct ProcessGroup {
+pub(crate) struct ProcessGroup {
     leader: Child,
+    watchdog: Option<Child>,
 }
 
 impl ProcessGroup {
+    pub(crate) async fn launch(command: &Command, prepared: StdCommand) -> Result<Self, PortError> {
+        Ok(Self { leader: launch(command, prepared).await?, watchdog: None })
+    }
+
+    /// Starts a shell that terminates the group once its input closes. The kernel closes that however this process
+    /// ends, and an orderly end kills the shell first.
+    pub(crate) fn end_with_this_process(&mut self) -> Result<(), PortError> {
+        const SCRIPT: &str = r#"read -r _; kill -TERM "-$1" && sleep 1 && kill -KILL "-$1""#;
+
+        let Some(group) = self.leader.id() else { return Ok(()) };
+        let mut shell = tokio::process::Command::from(command_without_secrets("/bin/sh"));
+        shell.args(["-c", SCRIPT, "sh", &group.to_string()]).process_group(0);
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+
+        self.watchdog = Some(shell.spawn().map_err(|e| start_error("/bin/sh", e))?);
+        Ok(())
+    }
+
     fn signal(&self, id: Option<u32>, signal: Signal) {
         let pid = id.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
@@ -230,6 +248,9 @@ impl ProcessGroup {
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.signal(self.leader.id(), Signal::KILL);
+        if let Some(watchdog) = &mut self.watchdog {
+            let _ = watchdog.start_kill();
+        }
     }
 }
 

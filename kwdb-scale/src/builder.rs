@@ -165,6 +165,13 @@ impl ClusterBuilder {
         &self.spec
     }
 
+    /// Returns the files on this machine that the configuration names, and those in its directories of certificates
+    /// and of journals.
+    #[doc(hidden)]
+    pub fn files(&self) -> Vec<PathBuf> {
+        self.spec.files(self.directory.as_deref().unwrap_or(Path::new(".")))
+    }
+
     /// Sets the base directory for relative paths in the configuration. Journals are stored under it unless
     /// `journal` is an absolute path or [`journals`](Self::journals) is set, so keep it the same across
     /// restarts of your service.

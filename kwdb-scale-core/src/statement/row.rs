@@ -344,9 +344,18 @@ pub(super) fn parse_job(cells: &Cells<'_>) -> Result<JobRow, StatementError> {
         job_id: cells.required_number("job_id")?,
         job_type: cells.required("job_type")?.to_owned(),
         status: cells.required("status")?.to_owned(),
-        description: cells.non_empty_text("description"),
+        description: cells.non_empty_text("description").map(|statement| without_literals(&statement)),
         made_by: cells.non_empty_text("made_by"),
     })
+}
+
+/// Keeps the words before the first literal or comment, because the address of an import can have a password.
+fn without_literals(statement: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || c.is_whitespace() || "_.,()".contains(c);
+    match statement.split_once(|c| !is_plain(c)) {
+        Some((words, _)) => format!("{words}[redacted]"),
+        None => statement.to_owned(),
+    }
 }
 
 pub(super) fn job_cells(row: &JobRow) -> Vec<Option<String>> {

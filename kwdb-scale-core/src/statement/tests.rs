@@ -133,7 +133,7 @@ fn zone_row() -> impl Strategy<Value = ZoneRow> {
 }
 
 fn job_row() -> impl Strategy<Value = JobRow> {
-    (any::<u64>(), word(), word(), option::of(word()), option::of(word())).prop_map(
+    (any::<u64>(), word(), word(), option::of("[A-Z][a-z_ .,()]{0,20}[a-z]"), option::of(word())).prop_map(
         |(job_id, job_type, status, description, made_by)| JobRow {
             job_id,
             job_type,

@@ -132,7 +132,7 @@ async fn the_error_of_a_timed_out_hook_includes_its_output() {
     let printed = dir.path().join("printed");
     let script = format!("echo cause >&2; echo >'{}'; sleep 600", printed.display());
 
-    let late = expire_once(|| printed.exists(), run_hook(sh(&script).deadline(PATIENCE), &[])).await;
+    let late = expire_once(|| printed.exists(), run_hook(sh(&script).deadline(PATIENCE))).await;
 
     let late = late.unwrap_err();
     assert_eq!(late.kind(), PortErrorKind::Deadline, "{late}");

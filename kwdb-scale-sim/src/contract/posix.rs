@@ -288,6 +288,14 @@ pub async fn put_replaces_atomically(fixture: &TransportFixture) {
         "file\nkept\n",
         "nothing is left behind"
     );
+
+    // Only root can give a file away.
+    if fixture.run_ok(&["id", "-u"]).await.trim() == "0" {
+        fixture.run_ok(&["chown", "65534:65533", &fixture.path("file")]).await;
+        fixture.put("file", b"newer", 0o600).await;
+        let listed = fixture.run_ok(&["ls", "-ln", &fixture.path("file")]).await;
+        assert!(listed.contains(" 65534 65533 "), "a replaced file keeps its owner: {listed}");
+    }
 }
 
 /// Checks that a missing directory or file is `NotFound`, and that reading a directory is `Malformed`.

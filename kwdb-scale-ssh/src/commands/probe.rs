@@ -9,7 +9,7 @@ use kwdb_scale_core::topology::Address;
 use tokio::time::timeout;
 
 use super::run::run;
-use crate::config::SshHost;
+use crate::config::{Privilege, SshHost};
 use crate::connection::pool::Pool;
 use crate::connection::{Forwarding, OpenError};
 use crate::error::{config_error, unreachable_error};
@@ -68,7 +68,9 @@ async fn probe_with_bash(
     let text = r#"exec 3<>"/dev/tcp/$1/$2""#;
     let command = Command::new(["bash", "-c", text, "bash", name, &port]).deadline(deadline);
 
-    match run(pool, host, &command, None).await {
+    // It needs no rights, and a sudo that waits for DNS would look like a port that does not answer.
+    let login = host.clone().privilege(Privilege::AsIs);
+    match run(pool, &login, &command, None).await {
         Ok(finished) if finished.end.success() => Ok(PortState::Open),
         Ok(finished) => classify_connect_error(host, name, &String::from_utf8_lossy(&finished.outputs.err)),
         Err(e) if e.kind() == PortErrorKind::Deadline => Ok(PortState::NoAnswer),

@@ -6,10 +6,11 @@
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::Pin;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::secret::command_without_secrets;
 use process_wrap::std::{CommandWrap, ProcessSession};
 use russh::client::Msg;
 use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty};
@@ -143,7 +144,7 @@ impl Drop for Messages {
 /// Runs a shell line on this machine, and reports its output and exit status as an SSH channel would. The
 /// shell gets a new Unix session, so that sudo has no terminal to prompt on.
 fn start_shell(line: &str) -> io::Result<(Messages, InputPipe)> {
-    let mut shell = Command::new("/bin/sh");
+    let mut shell = command_without_secrets("/bin/sh");
     shell.args(["-c", line]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = CommandWrap::from(shell).wrap(ProcessSession).spawn()?;
 

@@ -8,6 +8,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::secret::command_without_secrets;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -238,7 +239,7 @@ impl SshConfig {
 
     /// Runs `ssh -G`, which prints the settings that apply to the target without connecting to it.
     async fn run_ssh_g(&self, target: &Target) -> Result<Output, PortError> {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::from(command_without_secrets(&self.program));
         // Paths in an ssh_config may contain tokens such as `%u`, the local user. To learn their values, pass
         // them as the ControlPath, which `ssh -G` prints expanded.
         let tokens: String = TOKENS.iter().map(|token| format!("{SEPARATOR}%{token}")).collect();

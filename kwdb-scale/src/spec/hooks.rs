@@ -53,11 +53,7 @@ impl fmt::Debug for HooksSpec {
 impl HooksSpec {
     /// Validates the commands. A program with a relative directory is resolved against `base`. Returns `None`
     /// if there is no command.
-    pub(super) fn resolve(
-        &self,
-        base: &Path,
-        password_variables: Vec<String>,
-    ) -> Result<Option<Commands>, String> {
+    pub(super) fn resolve(&self, base: &Path) -> Result<Option<Commands>, String> {
         let configured =
             [(Hook::Joined, &self.joined), (Hook::Leaving, &self.leaving), (Hook::Removed, &self.removed)];
         let mut commands = BTreeMap::new();
@@ -76,7 +72,7 @@ impl HooksSpec {
                 ));
             }
         };
-        Ok((!commands.is_empty()).then_some(Commands { commands, deadline, password_variables }))
+        Ok((!commands.is_empty()).then_some(Commands { commands, deadline }))
     }
 }
 
@@ -102,7 +98,6 @@ fn resolve_command(hook: Hook, mut words: Vec<String>, base: &Path) -> Result<Ve
 pub(crate) struct Commands {
     commands: BTreeMap<Hook, Vec<String>>,
     deadline: Duration,
-    password_variables: Vec<String>,
 }
 
 impl fmt::Debug for Commands {
@@ -135,7 +130,7 @@ impl Commands {
         ];
         command.env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
 
-        Ok(run_hook(command, &self.password_variables).await?)
+        Ok(run_hook(command).await?)
     }
 }
 

@@ -3,6 +3,7 @@
 mod certificates;
 mod duration;
 mod error;
+mod files;
 mod hooks;
 mod host;
 mod password;

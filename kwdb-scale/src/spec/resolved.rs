@@ -1,6 +1,6 @@
 //! A validated configuration with all defaults applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::deploy::{self, DeployHost};
@@ -8,6 +8,7 @@ use kwdb_scale_core::kwbase::{KwbaseHost, Security};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::secret::Secret;
+use kwdb_scale_core::secret::withhold_variable;
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, Locality};
 use kwdb_scale_sql::PostgresStore;
 
@@ -17,6 +18,8 @@ use super::password::password;
 use super::paths::{local_directory, path_to_read};
 use super::sql::Sql;
 use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, SshSpec, ValidationError, policy};
+
+pub(super) const DEFAULT_JOURNAL_DIRECTORY: &str = "kwscale-journal";
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reach {
@@ -85,6 +88,7 @@ struct ResolvedHosts {
     kwbase: Vec<KwbaseHost>,
     reach: BTreeMap<HostName, Reach>,
     deploy: Vec<DeployHost>,
+    by_address: HashMap<Address, HostName>,
 }
 
 impl Resolved {
@@ -141,8 +145,8 @@ impl Resolved {
             .map(|store| store.resolve(base, nodes))
             .transpose()
             .map_err(ValidationError::at(Place::Store))?;
-        let hooks =
-            spec.hooks.resolve(base, password_variables(spec)).map_err(ValidationError::at(Place::Hooks))?;
+        withhold_password_variables(spec);
+        let hooks = spec.hooks.resolve(base).map_err(ValidationError::at(Place::Hooks))?;
 
         Ok(Self {
             file: file.map(Path::to_owned),
@@ -262,10 +266,13 @@ fn find_doubts(spec: &ClusterSpec, base: &Path) -> Vec<(String, String)> {
     doubts
 }
 
-fn password_variables(spec: &ClusterSpec) -> Vec<String> {
+/// Includes those that this configuration never reads, such as a sudo password that no host needs.
+fn withhold_password_variables(spec: &ClusterSpec) {
     let of_store = spec.store.as_ref().and_then(|store| store.password_env.as_ref());
     let variables = [spec.sql.password_env.as_ref(), spec.ssh.sudo_password_env.as_ref(), of_store];
-    variables.into_iter().flatten().cloned().collect()
+    for name in variables.into_iter().flatten() {
+        withhold_variable(name);
+    }
 }
 
 fn hosts_with_explicit_owner(spec: &ClusterSpec) -> Vec<HostName> {
@@ -301,7 +308,7 @@ fn certs_directory(
 /// Returns the directory of the journals and the lock. Clusters that share it would block each other, so
 /// without a `cluster.toml` the default includes the label.
 fn journal_directory(access: &AccessSpec, has_file: bool) -> Result<PathBuf, String> {
-    let default = PathBuf::from("kwscale-journal");
+    let default = PathBuf::from(DEFAULT_JOURNAL_DIRECTORY);
     match (&access.journal, &access.label) {
         (Some(given), _) => Ok(given.clone()),
         (None, _) if has_file => Ok(default),
@@ -434,7 +441,7 @@ impl ResolvedHosts {
         host.validate().map_err(|e| format!("[[host]] {e}"))?;
 
         self.check_name_is_unambiguous(&name)?;
-        self.check_rpc_address(&host)?;
+        self.claim_rpc_address(&host)?;
 
         self.reach.insert(name, reach);
         self.deploy.extend(deploy);
@@ -455,7 +462,7 @@ impl ResolvedHosts {
         Ok(())
     }
 
-    fn check_rpc_address(&self, host: &KwbaseHost) -> Result<(), String> {
+    fn claim_rpc_address(&mut self, host: &KwbaseHost) -> Result<(), String> {
         let name = &host.name;
         let Some(address) = host.rpc_address() else {
             return Err(format!(
@@ -469,10 +476,9 @@ impl ResolvedHosts {
             ));
         }
 
-        if let Some(other) = self.kwbase.iter().find(|other| other.rpc_address().as_ref() == Some(&address)) {
+        if let Some(other) = self.by_address.insert(address, name.clone()) {
             return Err(format!(
-                "[[host]]: hosts {} and {name} have the same address; give each its own",
-                other.name
+                "[[host]]: hosts {other} and {name} have the same address; give each its own"
             ));
         }
         Ok(())

@@ -1,15 +1,13 @@
 //! `init` writes `cluster.toml` for a running cluster. `completions` prints a completion script for a shell.
 
-use std::fs::Permissions;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
 use kwdb_scale::{Cluster, ClusterSpec, Error};
 use kwdb_scale_core::ports::PortErrorKind;
 
-use super::output_file::must_have_directory;
+use super::output_file::{must_have_directory, temporary_in};
 use crate::cli::{Cli, CompletionsArgs, Global, InitArgs};
 use crate::failure::{Exit, Failure};
 use crate::screen::new_configuration::{report_draft, warn_of_gaps};
@@ -79,9 +77,8 @@ fn already_exists_failure(file: &Path) -> Failure {
 /// Creates a file atomically. Fails if it exists.
 fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
     let fail = |e: &std::io::Error| Failure::unwritable(file, e);
-    let mut temporary = tempfile::NamedTempFile::new_in(must_have_directory(file)?).map_err(|e| fail(&e))?;
+    let mut temporary = temporary_in(must_have_directory(file)?).map_err(|e| fail(&e))?;
     temporary.write_all(text.as_bytes()).map_err(|e| fail(&e))?;
-    temporary.as_file().set_permissions(Permissions::from_mode(0o644)).map_err(|e| fail(&e))?;
 
     match temporary.persist_noclobber(file) {
         Ok(_) => Ok(()),

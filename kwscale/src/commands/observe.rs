@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::output_file::{must_have_directory, write_atomically};
+use super::output_file::{must_be_new_output, write_atomically};
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::open;
@@ -10,7 +10,7 @@ use crate::terminal::Ui;
 
 pub(crate) async fn observe(ui: &Ui, global: &Global, output: Option<&Path>) -> Result<Exit, Failure> {
     if let Some(file) = output {
-        must_have_directory(file)?;
+        must_be_new_output(file, &global.cluster)?;
     }
 
     let cluster = open(global).await?;

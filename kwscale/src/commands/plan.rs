@@ -11,7 +11,7 @@ use kwdb_scale_core::topology::{HostName, PORT};
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
-use super::output_file::{must_have_directory, write_atomically};
+use super::output_file::{must_be_new_output, write_atomically};
 use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
@@ -99,7 +99,7 @@ async fn make_plan(
     change: &ChangeCommand,
 ) -> Result<Exit, Failure> {
     if let Some(file) = &options.output {
-        must_have_directory(file)?;
+        must_be_new_output(file, &global.cluster)?;
     }
 
     let (cluster, review) = open_and_review(ui, global, options, change).await?;

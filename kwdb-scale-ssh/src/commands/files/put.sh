@@ -14,7 +14,10 @@ true >"$t" && dd bs=64k conv=fsync,notrunc status=none of="$t" || { echo not-wri
 sum <"$t"; w=$5
 [ "$h" != - ] || { h=$(($(wc -c <"$t"))) w=$4; }
 [ "$h" = "$w" ] || { echo differs; exit 0; }
-if [ -n "$3" ]; then chown -- "$3" "$t" || { echo not-owned; exit 0; }; fi
+# A replaced file keeps its owner, who may be the only one that can read it.
+o=$3
+[ -n "$o" ] || [ ! -f "$1" ] || o=$(stat -L -c %u:%g -- "$1") || { echo not-owned; exit 0; }
+if [ -n "$o" ]; then chown -- "$o" "$t" || { echo not-owned; exit 0; }; fi
 chmod "$2" "$t" || { echo not-written; exit 0; }
 mv -f -- "$t" "$1" || { echo not-replaced; exit 0; }
 trap - EXIT
