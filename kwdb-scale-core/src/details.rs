@@ -111,8 +111,8 @@ pub struct Configuration {
     pub unheard_seeds: Vec<Address>,
     /// The other clusters that a configuration without an id may mean, because its journals name them.
     pub rivals: BTreeSet<ClusterId>,
-    /// `true` if the journals of the cluster that answers describe the configured machines, and no others do.
-    pub is_confirmed_by_journals: bool,
+    /// `true` if the journals of those clusters describe other machines than the configured ones.
+    pub are_rivals_elsewhere: bool,
 }
 
 /// The settings of a host.

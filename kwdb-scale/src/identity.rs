@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::{History, Past};
-use crate::ownership::Owner;
+use crate::ownership::{Extent, Owner};
 use crate::progress::Snapshot;
 use crate::store::StoreOwner;
 
@@ -147,19 +147,21 @@ impl Cluster {
         let ownership = &self.0.ownership;
         let mut newest = None;
 
-        for id in journals.list().await.ok()?.iter().rev() {
-            let Some(cluster) = ownership.read(journals, id).await.ok()? else { continue };
-            if ownership.evidence().has_run_on_our_machines(&cluster) {
-                return Some(StoreOwner::This);
-            }
+        for extent in Extent::IN_TURN {
+            for id in extent.list(journals).await.ok()?.iter().rev() {
+                let Some(cluster) = ownership.read(journals, id).await.ok()? else { continue };
+                if ownership.evidence().has_run_on_our_machines(&cluster) {
+                    return Some(StoreOwner::This);
+                }
 
-            if ownership.evidence().own_id().is_none() {
-                self.id().await.ok()?;
+                if ownership.evidence().own_id().is_none() {
+                    self.id().await.ok()?;
+                }
+                if self.owner_of(&cluster) == Owner::This {
+                    return Some(StoreOwner::This);
+                }
+                newest.get_or_insert(cluster);
             }
-            if self.owner_of(&cluster) == Owner::This {
-                return Some(StoreOwner::This);
-            }
-            newest.get_or_insert(cluster);
         }
         newest.map(StoreOwner::Other)
     }

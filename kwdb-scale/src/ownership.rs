@@ -101,13 +101,37 @@ impl Ownership {
 
     /// Reads the newest journals until the choice of seeds is clear. Each may cost a round trip.
     pub(crate) async fn read_for_seeds(&self, journals: &dyn Journals) {
-        let mut recent = Vec::new();
-        for id in journals.list().await.unwrap_or_default().iter().rev() {
-            let Ok(cluster) = self.read(journals, id).await else { return };
-            recent.extend(cluster);
-            if self.evidence().leave_no_doubt(&recent) {
-                return;
+        for extent in Extent::IN_TURN {
+            let mut recent = Vec::new();
+            for id in extent.list(journals).await.unwrap_or_default().iter().rev() {
+                let Ok(cluster) = self.read(journals, id).await else { return };
+                recent.extend(cluster);
+                if self.evidence().leave_no_doubt(&recent) {
+                    return;
+                }
             }
+        }
+    }
+}
+
+/// The newest journals nearly always decide, and the list of all grows with the history.
+#[derive(Clone, Copy)]
+pub(crate) enum Extent {
+    Newest,
+    All,
+}
+
+impl Extent {
+    pub(crate) const IN_TURN: [Self; 2] = [Self::Newest, Self::All];
+
+    pub(crate) async fn list(self, journals: &dyn Journals) -> Result<Vec<String>, PortError> {
+        match self {
+            Self::Newest => {
+                // The older ones among those are not contiguous.
+                let mut ids = journals.recent(RECENT_JOURNALS).await?;
+                Ok(ids.split_off(ids.len().saturating_sub(RECENT_JOURNALS)))
+            }
+            Self::All => journals.list().await,
         }
     }
 }
@@ -228,16 +252,17 @@ impl Evidence {
         self.clusters().into_iter().filter(is_rival).cloned().collect()
     }
 
-    fn is_alone_on_our_machines(&self, cluster: &ClusterId) -> bool {
-        self.clusters_on_our_machines() == BTreeSet::from([cluster])
-    }
-
     /// Adds the reasons to doubt that the observed cluster is the one that is meant.
     pub(crate) fn add_doubts(&self, configuration: &mut Configuration, observation: &Observation) {
         configuration.unheard_seeds = self.unheard_seeds(observation);
         if let Some(cluster) = observation.cluster_id.known() {
             configuration.rivals = self.rivals_of(cluster);
-            configuration.is_confirmed_by_journals = self.is_alone_on_our_machines(cluster);
+
+            // A seed alone shows no machines.
+            let knows_machines = !self.hosts.is_empty() || self.has_run_on_our_machines(cluster);
+            let is_elsewhere = |rival| !self.has_run_on_our_machines(rival);
+            configuration.are_rivals_elsewhere =
+                knows_machines && configuration.rivals.iter().all(is_elsewhere);
         }
     }
 
@@ -288,7 +313,7 @@ impl Evidence {
             // The address of a node takes the same route as those of the hosts, so it is no tunnel.
             let is_of_a_node =
                 |seed| observation.nodes.values().any(|node| node.sql_address.known() == Some(seed));
-            deciding.iter().all(is_of_a_node) || self.is_alone_on_our_machines(cluster)
+            deciding.iter().all(is_of_a_node) || self.clusters_on_our_machines() == BTreeSet::from([cluster])
         } else {
             named.contains(cluster)
         };

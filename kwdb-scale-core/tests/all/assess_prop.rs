@@ -258,6 +258,7 @@ const NOT_COVERED: &[&str] = &[
     "plan-facts",
     "host-identity",
     "seed-unheard",
+    "id-missing",
     "hooks",
     "custom-check",
     "replica-rows",

@@ -54,7 +54,10 @@ impl History {
         let recent = journals.recent(count).await?;
         let mut history = Self::read(journals, recent.clone(), known).await?;
         let not_ended: Vec<&Past> = history.operations().filter(|past| past.why().is_some()).collect();
-        if not_ended.is_empty() {
+
+        // The newest journals have no gaps.
+        let oldest_of_newest = recent.iter().rev().take(count).next_back();
+        if not_ended.iter().all(|past| Some(&past.id) >= oldest_of_newest) {
             return Ok(history);
         }
 

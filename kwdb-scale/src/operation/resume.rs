@@ -239,6 +239,7 @@ impl Cluster {
                 cluster: self.clone(),
                 runs_checks: !ledger.admitted,
                 joining: ledger.plan.change.add.clone(),
+                old_data: ledger.plan.request.options.old_data,
                 awaited: Awaited::default(),
                 rows: SharedRows::default(),
             }));

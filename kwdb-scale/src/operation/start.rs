@@ -151,6 +151,7 @@ impl Cluster {
             // The caller's checks have just run, before the lock was taken.
             runs_checks: false,
             joining: operation.ledger().plan.change.add.clone(),
+            old_data: operation.ledger().plan.request.options.old_data,
             awaited: Awaited::default(),
             rows: SharedRows::default(),
         }));

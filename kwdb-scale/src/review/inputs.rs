@@ -14,6 +14,7 @@ use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, TS_REBALANCE, is_default};
 use kwdb_scale_core::ports::StoreContent;
+use kwdb_scale_core::request::OldData;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{Address, HostName, NodeClass};
 
@@ -22,6 +23,7 @@ use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::history::row_evidence::add_fuller_copies;
 use crate::history::{FinishedOperations, History, Past};
+use crate::ownership::Extent;
 
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {
@@ -31,6 +33,7 @@ pub(crate) struct CheckInputs {
     pub(crate) runs_checks: bool,
     /// The hosts that the change adds.
     pub(crate) joining: Vec<HostName>,
+    pub(crate) old_data: OldData,
     /// The calls of the observation, if the caller has made it.
     pub(crate) awaited: Awaited,
     pub(crate) rows: SharedRows,
@@ -43,10 +46,11 @@ impl Caller for CheckInputs {
         self.cluster.add_own_details(observation, details).await;
         details.transient_errors.extend(self.awaited.transient_errors());
 
-        // This reads all journals. The checks need them only to decide whether old data
-        // on a joining host may be deleted.
         if self.joining.iter().any(|host| has_old_data(observation, host)) {
-            self.cluster.add_removed_nodes(observation, details).await;
+            // Only a deletion is worth the wait for all journals of a distant store.
+            let may_skip_old_journals = self.old_data != OldData::Delete && self.cluster.store().is_some();
+            let extent = if may_skip_old_journals { Extent::Newest } else { Extent::All };
+            self.cluster.add_removed_nodes(observation, details, extent).await;
         }
     }
 
@@ -113,6 +117,7 @@ impl Cluster {
             cluster: self.clone(),
             runs_checks: true,
             joining: change.add,
+            old_data: request.options.old_data,
             awaited,
             rows: rows.clone(),
         };
@@ -136,13 +141,22 @@ impl Cluster {
 
     /// Adds what the journals say about the stores of removed nodes: which nodes an operation has stopped, which
     /// may have rows that the cluster lacks, and which addresses another cluster has taken since.
-    pub(crate) async fn add_removed_nodes(&self, observation: &Observation, details: &mut Details) {
+    pub(crate) async fn add_removed_nodes(
+        &self,
+        observation: &Observation,
+        details: &mut Details,
+        extent: Extent,
+    ) {
         let Some(cluster) = observation.cluster_id.known() else { return };
         if observation.of_class(NodeClass::Removed).next().is_none() {
             return;
         }
 
-        match self.read_history(&FinishedOperations::new()).await {
+        let history = match extent {
+            Extent::Newest => self.read_recent_history().await,
+            Extent::All => self.read_history(&FinishedOperations::new()).await,
+        };
+        match history {
             Ok(history) => {
                 details.taken = self.addresses_taken_by_others(&history);
 

@@ -63,7 +63,7 @@ impl Cluster {
             Err(ReadFailure::NoSource(why)) => {
                 let why = format!("it cannot be tested whether the other replicas have caught up: {why}");
                 let cure = "allow the admin RPC; in a secure cluster that needs root's client certificate, \
-                            client.root.crt, in the directory that certs_dir names; or wait until the node that was \
+                            client.root.crt, in the certs of [cluster]; or wait until the node that was \
                             restarted last has had time to catch up, and add --accept catching_up";
                 draft.leave_untested(Untested::CatchingUp, Gap::lasting(why, cure));
             }

@@ -103,14 +103,18 @@ fn describe_members_that_are_down(observation: &Observation) -> impl Iterator<It
 fn skipped_count(node: NodeId) -> Gap {
     let id = node.0;
     Gap::lasting(
-        format!("it is unknown whether {node} has rows that the cluster lacks, because its repair has counted none"),
+        format!(
+            "it is unknown whether {node} has rows that the cluster lacks, because its repair has counted none"
+        ),
         format!("count them now: kwscale safe-to-wipe {id} --count-rows; or {}", advice_to_accept(&[node])),
     )
 }
 
 fn once_short(node: NodeId) -> Gap {
     Gap::lasting(
-        format!("{node} may have the best copy of time-series rows, because its removal has found short replicas"),
+        format!(
+            "{node} may have the best copy of time-series rows, because its removal has found short replicas"
+        ),
         format!("make the replicas equal with kwscale rewrite-rows; then {}", advice_to_accept(&[node])),
     )
 }

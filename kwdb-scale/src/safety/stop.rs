@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Retry};
+use kwdb_scale_core::execute::observe_details;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::{FactSource, PortErrorKind};
 use kwdb_scale_core::request::NodeRef;
@@ -181,7 +182,7 @@ impl Cluster {
         nodes: &[NodeId],
         accepted: &'a BTreeSet<Untested>,
     ) -> Draft<'a> {
-        let details = self.details(observation).await;
+        let details = observe_details(&*self.ports().facts, observation).await;
         let mut draft = Draft::new(ok_to_stop_with(observation, &details, nodes), accepted);
         if details.streams.is_none() {
             let gap = Gap::lasting(
@@ -221,8 +222,10 @@ impl Cluster {
                 return draft.leave_untested(Untested::Statements, Gap::lasting(VACUUM_UNKNOWN, cure));
             }
             other => {
-                let cause = other.err().map_or("the answer has another form".to_owned(), |error| error.chain());
-                let cure = "try again when the running statements can be read, or add --accept vacuum".to_owned();
+                let cause =
+                    other.err().map_or("the answer has another form".to_owned(), |error| error.chain());
+                let cure =
+                    "try again when the running statements can be read, or add --accept vacuum".to_owned();
                 let gap = Gap { why: format!("{VACUUM_UNKNOWN}: {cause}"), cure, retry: SOON };
                 return draft.leave_untested(Untested::Vacuum, gap);
             }

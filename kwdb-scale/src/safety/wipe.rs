@@ -116,7 +116,10 @@ impl Cluster {
             if draft.is_yes() {
                 draft.answer.evidence.push(WATCHDOGS.to_owned());
             } else {
-                draft.answer.evidence.extend(self.ways_to_ask_for_newest_stores(&request.nodes, &observation));
+                draft
+                    .answer
+                    .evidence
+                    .extend(self.ways_to_ask_for_newest_stores(&request.nodes, &observation));
             }
             Ok(draft.finish(observation))
         })
@@ -239,7 +242,9 @@ fn judge_directories(draft: &mut Draft<'_>, observation: &Observation, facts: &H
 
 fn unconfigured_host(node: NodeId) -> Gap {
     Gap::lasting(
-        format!("no host is configured for {node}: it is unknown whether a process still uses its data directories"),
+        format!(
+            "no host is configured for {node}: it is unknown whether a process still uses its data directories"
+        ),
         format!("add its [[host]] table; {}", advice_for_a_dead_machine(node)),
     )
 }
@@ -253,7 +258,11 @@ fn silent_host(node: NodeId, host: &HostName, error: &PortError) -> Gap {
 }
 
 fn advice_for_a_dead_machine(node: NodeId) -> String {
-    format!("if the machine is off for good, run kwscale safe-to-wipe {} --accept {}", node.0, Untested::Directories)
+    format!(
+        "if the machine is off for good, run kwscale safe-to-wipe {} --accept {}",
+        node.0,
+        Untested::Directories
+    )
 }
 
 /// Objects to a wipe because the machine that has answered for a host may not be the node's.

@@ -136,3 +136,11 @@ async fn stop_of_a_node_is_known_even_if_only_an_old_finished_journal_records_it
 
     assert!(details.stopped.contains(&NodeId(6)));
 }
+
+#[tokio::test]
+async fn question_about_a_stop_opens_no_journal() {
+    let history = LongHistory::with_finished_journals_numbered(102..130).await;
+
+    assert!(history.cluster.ok_to_stop(["n2"]).await.unwrap().is_yes());
+    assert_eq!(history.journals.opened.lock().unwrap().len(), 0);
+}

@@ -123,7 +123,10 @@ async fn before_v3_2_a_dead_node_is_safe_to_wipe_despite_a_sync_period() {
     assert!(!plan.findings.iter().any(|finding| finding.check == "gone-last-copy"));
 
     cluster.start(plan).await.unwrap().wait().await.unwrap();
-    assert!(cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes());
+    // This repair has had no reason to count rows.
+    let request = kwdb_scale::WipeRequest::new(["n4"]).accept(kwdb_scale::Untested::Rows);
+    let answer = cluster.safe_to_wipe(request).await.unwrap();
+    assert!(answer.is_yes(), "{answer}");
 }
 
 #[tokio::test]

@@ -71,7 +71,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         });
     }
 
-    let survey = Survey::read(global, &cluster, journals).await?;
+    let survey = Survey::read_recent(global, &cluster, journals, &plan.cluster_id).await?;
     if !args.yes {
         must_not_be_done(&cluster, &survey, &plan).await?;
     }

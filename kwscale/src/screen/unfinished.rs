@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why};
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::topology::ClusterId;
 
 use super::next_steps::NextSteps;
 use super::suggested_commands::command_in;
@@ -63,6 +64,18 @@ impl<'a> Survey<'a> {
         journals: JournalPlace,
     ) -> Result<Self, Error> {
         let mut survey = Self::new(global, journals, cluster.history().await?);
+        survey.observe_if_unfinished(cluster).await;
+        Ok(survey)
+    }
+
+    /// Like [`read`](Self::read), but leaves out old operations that have ended, so that its time does not grow with them.
+    pub(crate) async fn read_recent(
+        global: &'a Global,
+        cluster: &Cluster,
+        journals: JournalPlace,
+        id: &ClusterId,
+    ) -> Result<Self, Error> {
+        let mut survey = Self::new(global, journals, cluster.recent_history().await?.only(id));
         survey.observe_if_unfinished(cluster).await;
         Ok(survey)
     }

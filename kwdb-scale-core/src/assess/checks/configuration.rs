@@ -58,7 +58,7 @@ pub(super) fn check_id_needless(cx: &Context<'_>) -> Vec<Problem> {
         super::subjects::comma_separated(&configuration.rivals)
     );
     let cure = "check the seeds, and put the id of the cluster that you mean into [cluster]";
-    vec![Problem::new(message).cure(cure).warn_if(cx.is_repair() && configuration.is_confirmed_by_journals)]
+    vec![Problem::new(message).cure(cure).warn_if(cx.is_repair() && configuration.are_rivals_elsewhere)]
 }
 
 pub(super) fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {

@@ -386,3 +386,21 @@ fn a_possible_last_copy_of_time_series_rows_may_be_moved_but_not_deleted() {
     assert!(refused.contains("only copy") && refused.contains(Choice::MoveOldData.words()), "{refused}");
     assert_eq!(store_objections_without_connections(&scene, OLD_HOST, OldData::MoveAside), "");
 }
+
+#[test]
+fn only_tsdb_is_deleted_in_a_time_series_directory() {
+    let mut scene = scene_with_node_5_removed();
+    let store = scene.cluster.host_mut(OLD_HOST).stores[0].path.clone();
+    for system in scene.machine(OLD_HOST).file_systems.iter_mut().filter(|system| system.directory == store) {
+        system.purpose = kwdb_scale_core::host_facts::DirectoryUse::TimeSeries;
+    }
+
+    fill_store(&mut scene, OLD_HOST, &["tsdb"]);
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
+
+    fill_store(&mut scene, OLD_HOST, &["tsdb", "backups", "logs"]);
+    assert_contains_all(
+        &store_objections(&scene, OLD_HOST, OldData::Delete),
+        &["not KWDB's", "backups, logs"],
+    );
+}

@@ -164,7 +164,7 @@ async fn host_that_is_taken_into_use_during_the_comparison_gets_a_no() {
     slow_down_counts(&plant.world, Duration::from_secs(3));
     let host = SimHost::numbered(3);
     let store = host.store_key(host.stores.first().unwrap());
-    plant.world.at(plant.world.now() + MINUTE, move |model| drop(model.wipe_store(&store)));
+    plant.world.at(plant.world.now() + MINUTE, move |model| assert!(model.wipe_store(&store)));
     restart_at(&plant.world, 3, plant.world.now() + MINUTE + Duration::from_secs(1));
 
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
@@ -181,7 +181,9 @@ async fn repair_that_has_found_short_replicas_needs_equal_ones_and_an_acceptance
     rewrite_rows(&plant.world);
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
     assert_eq!(verdict_of(&answer), (false, json!(["rows"])));
-    assert!(["rewrite-rows", "safe-to-wipe 3 --accept rows"].iter().all(|cure| answer.to_string().contains(cure)));
+    assert!(
+        ["rewrite-rows", "safe-to-wipe 3 --accept rows"].iter().all(|cure| answer.to_string().contains(cure))
+    );
 
     assert_eq!(ask_about_n3_accepting_rows(&plant).await, (true, json!(["rows"])));
 }
