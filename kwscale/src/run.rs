@@ -2,17 +2,22 @@
 
 use std::process::ExitCode;
 
+use kwdb_scale_core::secret::withhold_variable;
 use serde_json::json;
+use tracing_appender::non_blocking::WorkerGuard;
 
 use crate::cli::{self, Cli, Command};
 use crate::commands;
 use crate::failure::{Exit, Failure};
+use crate::signals::block_signals_of_writes;
 use crate::terminal::Ui;
 
 pub(crate) fn main() -> ExitCode {
     let cli = cli::parse();
     let ui = Ui::new(cli.global.format, cli.global.verbose);
-    start_log();
+    let _flushes_log = start_log();
+    block_signals_of_writes();
+    withhold_variable(commands::exec::PASSPHRASE_VARIABLE);
 
     let mut exit = match run_on_new_runtime(&cli, &ui) {
         Ok(exit) => exit,
@@ -99,7 +104,8 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,
         Command::Show { plan } => commands::plan::show(ui, plan),
         Command::OkToStop { nodes, wait, streams, accept, .. } => {
-            commands::safety::ok_to_stop(ui, global, &cli::names_in(nodes), *wait, streams.is_some(), accept).await
+            commands::safety::ok_to_stop(ui, global, &cli::names_in(nodes), *wait, streams.is_some(), accept)
+                .await
         }
         Command::SafeToWipe { nodes, accept, count_rows } => {
             commands::safety::safe_to_wipe(ui, global, &cli::names_in(nodes), accept, *count_rows).await
@@ -118,12 +124,11 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
     }
 }
 
-/// Logs to standard error if `KWSCALE_LOG` is set to a filter, such as `debug`.
-fn start_log() {
-    let Ok(filter) = tracing_subscriber::EnvFilter::try_from_env("KWSCALE_LOG") else { return };
-    let _ = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(false)
-        .try_init();
+/// Logs to standard error if `KWSCALE_LOG` is set to a filter, such as `debug`. Lines are dropped while that takes
+/// no output, because the operation must not wait for it.
+fn start_log() -> Option<WorkerGuard> {
+    let filter = tracing_subscriber::EnvFilter::try_from_env("KWSCALE_LOG").ok()?;
+    let (writer, flushes) = tracing_appender::non_blocking(std::io::stderr());
+    let _ = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_ansi(false).try_init();
+    Some(flushes)
 }

@@ -135,8 +135,13 @@ impl Cluster {
         let result = timeout(CONFIRMATION_DEADLINE, confirmed).await;
         remove_request_file(directory);
 
-        let why = "its process does not react, and may be an older release; stop it with Ctrl-C, \
-                   then pause again";
-        result.map_err(|_| cannot_pause(why))
+        result.map_err(|_| {
+            let freeze = self.running().ok().flatten().and_then(|running| running.describe_freeze());
+            cannot_pause(
+                freeze
+                    .as_deref()
+                    .unwrap_or("its process does not react; stop it with Ctrl-C, then pause again"),
+            )
+        })
     }
 }

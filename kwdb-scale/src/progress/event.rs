@@ -37,6 +37,10 @@ pub struct Snapshot {
     pub by: Option<String>,
     /// The id of the process that runs it.
     pub pid: u32,
+    /// `true` if that process is on this machine, and a signal or a debugger has suspended it. Nothing then guards
+    /// the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_frozen: bool,
     /// `true` if it is being undone.
     #[serde(default)]
     pub undoing: bool,
@@ -98,6 +102,7 @@ impl Snapshot {
             ended: None,
             by: None,
             pid: std::process::id(),
+            is_frozen: false,
             undoing: false,
             step: 0,
             of: plan.steps.len(),
@@ -119,6 +124,16 @@ impl Snapshot {
     /// Returns the duration of this run, or `None` if it is still running.
     pub fn duration(&self) -> Option<SignedDuration> {
         self.ended.map(|ended| ended.duration_since(self.since))
+    }
+
+    /// Says what to do if the operation's process [is frozen](Self::is_frozen).
+    pub fn describe_freeze(&self) -> Option<String> {
+        let pid = self.pid;
+        self.is_frozen.then(|| {
+            format!(
+                "its process is suspended, so nothing guards the cluster; continue it with kill -CONT {pid}"
+            )
+        })
     }
 
     pub(crate) fn apply(&mut self, at: Timestamp, progress: &Progress) {
@@ -359,6 +374,7 @@ mod tests {
             pid: 7,
             cluster_id: None,
             label: None,
+            is_frozen: false,
             undoing: false,
             step: 2,
             of: 4,

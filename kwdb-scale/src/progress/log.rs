@@ -169,13 +169,21 @@ impl Reader {
 
     /// Returns the operation's current progress, or `None` if it has just ended.
     pub(crate) fn snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(replay::running_snapshot(self.read()?))
+        let running = replay::running_snapshot(self.read()?);
+        Ok(running.map(|running| Snapshot { is_frozen: is_frozen(running.pid), ..running }))
     }
 
     /// Spawns a task that forwards the events until the operation ends.
     pub(crate) fn follow(mut self) -> io::Result<Option<Events>> {
         Ok(replay::follow(self.read()?, self))
     }
+}
+
+/// Only Linux has this file.
+fn is_frozen(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let state = status.lines().find_map(|line| line.strip_prefix("State:"));
+    state.is_some_and(|state| state.trim_start().starts_with(['T', 't']))
 }
 
 impl Source for Reader {

@@ -15,8 +15,8 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, FromArgMatches as _, Parser, Subcommand};
-use kwdb_scale::Untested;
 use jiff::{SignedDuration, Timestamp};
+use kwdb_scale::Untested;
 
 use crate::terminal::Format;
 use request::wait;

@@ -44,6 +44,13 @@ pub(crate) async fn detach(
     journal: Option<&Path>,
     input: Option<&str>,
 ) -> Result<Exit, Failure> {
+    if has_agent_of_login() {
+        ui.say(
+            "warning: a forwarded SSH agent ends with your login; if only that has the key of the hosts, stay logged \
+             in until the operation has ended, or it stops when it next needs a host",
+        );
+    }
+
     let dir = configured_journal_dir(cluster);
     let log = dir.join(LOG_FILE);
     let result = dir.join(RESULT_FILE);
@@ -90,6 +97,12 @@ pub(crate) async fn detach(
             () = tokio::time::sleep(POLL) => {}
         }
     }
+}
+
+fn has_agent_of_login() -> bool {
+    ["SSH_CONNECTION", "SSH_AUTH_SOCK"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()))
 }
 
 fn background_command(

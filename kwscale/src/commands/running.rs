@@ -16,7 +16,7 @@ use crate::screen::outcome::{self, exit_of};
 use crate::screen::progress::describe_means;
 use crate::screen::suggested_commands::{command, command_in};
 use crate::screen::unwatched;
-use crate::signals::{StopSignal, StopSignals};
+use crate::signals::{StopSignal, StopSignals, refuse_suspension};
 use crate::terminal::Ui;
 use crate::when::clock;
 
@@ -118,8 +118,9 @@ pub(super) async fn run_and_report(
     if args.events.is_some() {
         watch::print_exit_event(ui, exit, Some(&operation.snapshot()));
     } else {
-        let actions = NextSteps::new(global, given, &operation.ledger().plan, &outlook);
-        outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &actions)?;
+        let journal = journals.path(&operation.id());
+        let actions = NextSteps::naming(global, given, Some(&journal), &operation.ledger().plan, &outlook);
+        outcome::show(ui, &operation, &end, &journal, &actions)?;
     }
 
     if let Some(until) = args.until
@@ -150,10 +151,13 @@ fn watch_signals(
     resume_command: String,
 ) -> Result<(), Failure> {
     let mut signals = StopSignals::watch()?;
+    refuse_suspension(ui)?;
+
     tokio::spawn(async move {
         let first = signals.next().await;
         if first == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
-            ui.say("pausing now, because the terminal has closed before the time of --until");
+            ui.say_unless_stalled("pausing now, because the terminal has closed before the time of --until")
+                .await;
         } else {
             // The removal of dead nodes cannot be paused before the data is safe.
             let ledger = operation.ledger();
@@ -162,19 +166,20 @@ fn watch_signals(
             } else {
                 " unless you use the pause command"
             };
-            ui.say(format_args!(
+            let stopping = format!(
                 "stopping after the current action, and once no range is dropping replicas; nodes stay \
                  marked, and data keeps moving{unless} (press Ctrl-C again to exit at once)",
-            ));
+            );
+            ui.say_unless_stalled(stopping).await;
             let operation = operation.clone();
             tokio::spawn(async move { operation.stop().await });
         }
 
         signals.next().await;
         if let Some(warning) = unwatched::warning_at_exit(&operation) {
-            ui.say(format_args!(
-                "{warning}. Keep every member up, and continue at once with {resume_command}"
-            ));
+            let advice =
+                format!("{warning}. Keep every member up, and continue at once with {resume_command}");
+            ui.say_unless_stalled(advice).await;
         }
         std::process::exit(i32::from(Exit::Stopped as u8));
     });

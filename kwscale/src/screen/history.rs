@@ -75,7 +75,11 @@ pub(crate) fn describe_result(past: &Past) -> String {
 
 pub(crate) fn describe_running(snapshot: &Snapshot) -> String {
     let by = snapshot.by.as_deref().unwrap_or("somebody");
-    format!("{snapshot}; {by} since {}", clock(snapshot.since))
+    let running = format!("{snapshot}; {by} since {}", clock(snapshot.since));
+    match snapshot.describe_freeze() {
+        Some(freeze) => format!("{running}\nwarning: {freeze}"),
+        None => running,
+    }
 }
 
 /// Names the user who began an operation, and the user who last resumed it if they differ.

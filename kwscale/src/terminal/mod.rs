@@ -5,6 +5,7 @@ pub(crate) mod text;
 use std::fmt::Display;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use clap::ValueEnum;
 use indicatif::ProgressBar;
@@ -94,6 +95,15 @@ impl Ui {
             Some(bar) => bar.suspend(write),
             None => write(),
         }
+    }
+
+    /// Like [`say`](Self::say), but soon gives up on a terminal or a pipe that takes no output. The runtime's own
+    /// threads run the guard, so none of them may block in a write.
+    pub(crate) async fn say_unless_stalled(self, text: impl Display + Send + 'static) {
+        const PATIENCE: Duration = Duration::from_millis(500);
+
+        let saying = tokio::task::spawn_blocking(move || self.say(text));
+        let _ = tokio::time::timeout(PATIENCE, saying).await;
     }
 
     /// Registers the progress bar that must stay below all messages. `None` unregisters it.

@@ -35,6 +35,7 @@ mod hooks;
 mod in_memory;
 mod init;
 mod lab;
+mod leaks;
 mod middle;
 mod neighbours;
 mod netns;
@@ -64,6 +65,7 @@ mod support;
 mod take_over;
 mod tunnel;
 mod usage;
+mod wakefulness;
 mod wipe;
 mod zones;
 
@@ -99,6 +101,7 @@ const SIMULATED_GUIDE: &str = "the guide's lab has simulated nodes";
 const OWN_PROGRAM: &str = "its image holds the simulator's program alone";
 const OF_THE_SIMULATOR: &str = "it tests the simulator itself";
 const TWO_SITES: &str = "it chooses the ids of its two clusters";
+const OPERATORS_SIDE: &str = "it tests what happens on the operator's machine";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
 /// Cases that need what simulated nodes lack, such as rows, or that confirm a simulated test.
@@ -236,7 +239,6 @@ const SLOW: &[Entry] = &[
     ),
     sim_only(
         "neighbours_repair_once_the_other_is_paused",
-        neighbours::seed_that_leads_to_another_cluster_than_the_journals_is_refused,
         neighbours::repair_runs_once_the_other_site_is_paused,
         "it holds one cluster for many commands",
     ),
@@ -518,6 +520,41 @@ const SLOW: &[Entry] = &[
     both(
         "scale_in_honours_leave_drained_and_redistribution",
         change::scale_in_honours_leave_drained_and_redistribution,
+    ),
+    sim_only(
+        "no_secret_reaches_an_output_a_file_or_a_process",
+        leaks::no_secret_reaches_an_output_a_file_or_a_process,
+        OPERATORS_SIDE,
+    ),
+    sim_only(
+        "ctrl_z_is_ignored_and_a_frozen_process_is_named",
+        wakefulness::ctrl_z_is_ignored_and_a_frozen_process_is_named,
+        OPERATORS_SIDE,
+    ),
+    sim_only(
+        "stalled_output_holds_up_neither_the_operation_nor_its_signals",
+        wakefulness::stalled_output_holds_up_neither_the_operation_nor_its_signals,
+        OPERATORS_SIDE,
+    ),
+    sim_only(
+        "hook_ends_with_a_killed_operation",
+        wakefulness::hook_ends_with_a_killed_operation,
+        OPERATORS_SIDE,
+    ),
+    sim_only(
+        "journal_without_room_for_its_first_record_is_a_refusal",
+        wakefulness::journal_without_room_for_its_first_record_is_a_refusal,
+        OPERATORS_SIDE,
+    ),
+    sim_only(
+        "detach_warns_of_a_forwarded_agent",
+        wakefulness::detach_warns_of_a_forwarded_agent,
+        OPERATORS_SIDE,
+    ),
+    sim_only(
+        "seed_that_leads_to_another_cluster_is_refused",
+        neighbours::seed_that_leads_to_another_cluster_than_the_journals_is_refused,
+        OPERATORS_SIDE,
     ),
     both("scale_in_resumes_after_ctrl_c", middle::scale_in_resumes_after_ctrl_c),
     sim_only(

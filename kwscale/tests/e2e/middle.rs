@@ -169,7 +169,7 @@ fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_f
 
     let out = lab.kwscale(&["resume", "--yes"]).exit(NEEDS_PERSON).says(&["recommissioned by someone else"]);
     assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
-    assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
+    assert_eq!(crate::printed::forms(&out), ["resume --journal --undo"]);
     assert!(!lab.status().is_decommissioning(5));
 }
 

@@ -95,7 +95,11 @@ pub(crate) fn site_that_is_off_never_leads_to_the_other(case: &Case) {
             assert_eq!([&status["cluster_id"], &status["last"]["cluster_id"]], [&site.id; 2]);
         }
     }
-    north.lab.kwscale_with(&north.files[1], &["plan", "scale-in", "2"]).exit(REFUSED).says(&["id-missing", &south.id]);
+    north
+        .lab
+        .kwscale_with(&north.files[1], &["plan", "scale-in", "2"])
+        .exit(REFUSED)
+        .says(&["id-missing", &south.id]);
     north.run(&["safe-to-wipe", "4"]).exit(REFUSED).says(&[&south.id, "has last had a node"]);
 
     north.switch_off(&["n1", "n2", "n3", "n5"]);

@@ -33,7 +33,9 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
     INIT_WITH_CERTS,
 ];
 /// The form that `netns.rs` pastes, because only there can a machine be lost.
-pub(crate) const RESUME_GONE: &str = "resume --gone";
+pub(crate) const RESUME_GONE: &str = "resume --gone --journal";
+/// The same from `status`, which speaks of the newest operation.
+pub(crate) const RESUME_NEWEST_GONE: &str = "resume --gone";
 /// The form that `gone.rs` pastes, because only a repair takes that flag.
 pub(crate) const APPLY_WITHOUT_COUNT: &str = "apply --skip-row-count";
 const INIT_WITHOUT_CERTS: &str = "init --seed";

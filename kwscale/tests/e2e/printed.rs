@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
-use crate::pasted::{APPLY_WITHOUT_COUNT, CARRIED_OUT, RESUME_GONE};
+use crate::pasted::{APPLY_WITHOUT_COUNT, CARRIED_OUT, RESUME_GONE, RESUME_NEWEST_GONE};
 use crate::support::{Case, Out, REFUSED};
 
 const READ_ONLY_VERBS: [&str; 8] =
@@ -101,8 +101,8 @@ pub(crate) fn check_suggestions(case: &Case, out: &Out) {
 
 fn assert_a_case_pastes(command: &str) {
     let form = form(command);
-    let is_pasted =
-        CARRIED_OUT.contains(&form.as_str()) || [RESUME_GONE, APPLY_WITHOUT_COUNT].contains(&form.as_str());
+    let is_pasted = CARRIED_OUT.contains(&form.as_str())
+        || [RESUME_GONE, RESUME_NEWEST_GONE, APPLY_WITHOUT_COUNT].contains(&form.as_str());
     assert!(is_pasted, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
 }
 

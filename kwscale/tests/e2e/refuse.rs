@@ -465,7 +465,7 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     drop(listeners);
 }
 
-fn settled_cluster(addresses: &[Address]) -> Cluster {
+pub(crate) fn settled_cluster(addresses: &[Address]) -> Cluster {
     let mut cluster = Cluster::new(Config::default());
     for address in addresses {
         cluster.start_node(NodeStart::new(address.clone(), addresses.to_vec())).unwrap();
@@ -480,7 +480,7 @@ fn settled_cluster(addresses: &[Address]) -> Cluster {
 }
 
 /// Writes a `cluster.toml` whose hosts have a kwbase that only prints its version. Returns the file's path.
-fn write_cluster_file(dir: &Path, addresses: &[Address]) -> String {
+pub(crate) fn write_cluster_file(dir: &Path, addresses: &[Address]) -> String {
     let kwbase = dir.join("kwbase");
     let script = r"#!/bin/sh
 echo 'KaiwuDB Version:  V3.2.1'

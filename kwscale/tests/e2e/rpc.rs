@@ -286,9 +286,10 @@ pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
     case.until("n3 is live", 30, || lab.status().class(3) == "member");
     lab.kwscale(&["ok-to-stop", "n2", "--wait", "3s"]).exit(REFUSED).says(&["node 3 is catching up on"]);
 
-    // Only the admin RPC can ask the leaders. Without it, the answer is yes, with a caveat.
+    // Only the admin RPC can ask the leaders. Without it, the caller must accept that.
     lab.set_control("command-line");
-    lab.kwscale(&["ok-to-stop", "n2"]).exit(0).says(&["was not tested", "command-line"]);
+    lab.kwscale(&["ok-to-stop", "n2"]).exit(REFUSED).says(&["cannot be tested", "command-line"]);
+    lab.kwscale(&["ok-to-stop", "n2", "--accept", "catching_up"]).exit(0).says(&["accepted as untested"]);
 
     // With the RPC and a higher rate, n3 catches up while `ok-to-stop` waits.
     lab.set_control("auto");

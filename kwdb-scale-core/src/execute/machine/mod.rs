@@ -66,6 +66,8 @@ pub(super) struct Machine {
     must_make_way: bool,
     /// The guard has recommissioned without a record, so the run ends once it has read its lease.
     has_unrecorded_recommission: bool,
+    /// The first record of a new operation is not durable yet, so there is nothing to resume.
+    lacks_journal: bool,
 }
 
 /// The position in the cycle that precedes each effect.
@@ -101,7 +103,11 @@ enum HookState {
 impl Machine {
     pub(super) fn begin(plan: Plan) -> Self {
         let record = Record::Begun { plan: Box::new(plan.clone()) };
-        Self { effects: [Output::Record(record)].into(), ..Self::resume(Ledger::new(plan)) }
+        Self {
+            effects: [Output::Record(record)].into(),
+            lacks_journal: true,
+            ..Self::resume(Ledger::new(plan))
+        }
     }
 
     pub(super) fn resume(ledger: Ledger) -> Self {
@@ -120,6 +126,7 @@ impl Machine {
             is_lease_extended: false,
             must_make_way: false,
             has_unrecorded_recommission: false,
+            lacks_journal: false,
         }
     }
 

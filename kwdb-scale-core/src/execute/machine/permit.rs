@@ -93,11 +93,22 @@ impl Failure {
             _ => "resume the operation when the journal can be written again",
         };
 
-        let mut next = vec![next.to_owned()];
+        Stopped { next: self.advise(next), ..Stopped::new(StopReason::Journal, message) }
+    }
+
+    pub(super) fn to_refusal(&self) -> Stopped {
+        let message =
+            format!("{} failed, so the operation has not begun: {}", self.subject, self.error.chain());
+        let next = self.advise("remove the cause, and start the plan again");
+        Stopped { next, ..Stopped::new(StopReason::Refused, message) }
+    }
+
+    fn advise(&self, first: &str) -> Vec<String> {
+        let mut next = vec![first.to_owned()];
         if self.is_store_outage() {
             next.extend(self.error.tag::<FromStore>().map(|store| store.way_out.to_owned()));
         }
-        Stopped { next, ..Stopped::new(StopReason::Journal, message) }
+        next
     }
 }
 

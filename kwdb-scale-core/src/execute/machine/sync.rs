@@ -13,7 +13,7 @@ use crate::execute::event::{Order, Progress};
 use crate::execute::report::summary;
 use crate::execute::report::warnings;
 use crate::execute::state::Stage;
-use crate::journal::{ActResult, StopReason, Stopped};
+use crate::journal::{ActResult, Record, StopReason, Stopped};
 use crate::ports::{PortError, PortErrorKind};
 use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
@@ -38,6 +38,12 @@ impl Machine {
     /// has failed, the next effect may leave (`Turn::Release`) once all records are written, or at once for
     /// the guard. Otherwise the run waits for the shared store, or ends.
     fn finish_sync(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
+        let is_first_record_queued =
+            matches!(self.effects.front(), Some(Output::Record(Record::Begun { .. })));
+        if self.permit.are_records_durable() && !is_first_record_queued {
+            self.lacks_journal = false;
+        }
+
         let urgency = self.urgency();
         match self.find_failure(at, lapses, urgency) {
             Some(failure) if outage::may_wait(&self.state, &failure) => self.wait_out_outage(at, failure),
@@ -178,7 +184,8 @@ impl Machine {
             self.state.ledger = ledger;
         }
         self.state.ledger.is_outdated = failure.is_takeover();
-        self.end_without_record(Stopped { evidence, ..failure.to_stop() });
+        let stopped = if self.lacks_journal { failure.to_refusal() } else { failure.to_stop() };
+        self.end_without_record(Stopped { evidence, ..stopped });
     }
 
     /// Ends a run whose guard has recommissioned nodes without a record in the journal. The advice depends on

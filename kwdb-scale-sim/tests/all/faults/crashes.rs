@@ -22,8 +22,9 @@ pub(crate) async fn assert_resumes_after_every_crash(scene: Scene) {
             let case = format!("crash {how:?} record {n} of {records}");
             let mut trial = scene.new_trial();
             let journal = TestJournal::crashing_at(n, how);
+            let reason = if n == 1 { StopReason::Refused } else { StopReason::Journal };
             match trial.run(&journal).await {
-                Ok(End::Stopped(stopped)) => assert_eq!(stopped.reason, StopReason::Journal, "{case}"),
+                Ok(End::Stopped(stopped)) => assert_eq!(stopped.reason, reason, "{case}"),
                 Ok(end) => panic!("{case}: {end:?}"),
                 Err(e) => panic!("{case}: {e}"),
             }

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 
 /// The environment variable with the passphrase of a key file. It is not an option, because other users can
 /// read command lines.
-const PASSPHRASE: &str = "KWSCALE_KEY_PASSPHRASE";
+pub(crate) const PASSPHRASE_VARIABLE: &str = "KWSCALE_KEY_PASSPHRASE";
 
 pub(super) async fn transport_and_hosts(
     global: &Global,
@@ -86,7 +86,7 @@ fn key_file(path: &Path) -> KeyFile {
     } else {
         KeyFile::new(path)
     };
-    match std::env::var(PASSPHRASE) {
+    match std::env::var(PASSPHRASE_VARIABLE) {
         Ok(passphrase) if !passphrase.is_empty() => key.passphrase(Secret::new(passphrase)),
         _ => key,
     }

@@ -5,6 +5,7 @@ mod hosts_file;
 mod login;
 mod work;
 
+pub(crate) use self::login::PASSPHRASE_VARIABLE;
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _, stream};

@@ -26,6 +26,18 @@ impl NextSteps {
     /// Turns the cures for a stopped operation into advice and commands. The commands include `--journal` if
     /// `journal` is given.
     pub(crate) fn new(global: &Global, journal: Option<&Path>, plan: &Plan, outlook: &Outlook) -> Self {
+        Self::naming(global, journal, journal, plan, outlook)
+    }
+
+    /// Like [`new`](Self::new), but `resume` gets the argument of `--journal` that names the `operation`. Another one
+    /// may be the newest by the time that the command is run.
+    pub(crate) fn naming(
+        global: &Global,
+        journal: Option<&Path>,
+        operation: Option<&Path>,
+        plan: &Plan,
+        outlook: &Outlook,
+    ) -> Self {
         // An undo can be offered as `recommission NODES`. But that undoes the newest operation, which may not
         // be the one whose file `journal` names. Dead nodes are never recommissioned by name.
         let can_undo_by_node =
@@ -35,15 +47,16 @@ impl NextSteps {
         for cure in &outlook.cures {
             match cure {
                 Cure::Person(advice) => actions.advice.push(advice.clone()),
-                Cure::Resume(_) => actions.resume = Some(command_in(global, journal, "resume")),
+                Cure::Resume(_) => actions.resume = Some(command_in(global, operation, "resume")),
                 Cure::Undo(_) if can_undo_by_node && actions.resume.is_some() => {
                     actions.undo = Some(command_in(global, journal, recommission(&outlook.marked)));
                 }
-                Cure::Undo(_) => actions.undo = Some(command_in(global, journal, "resume --undo")),
+                Cure::Undo(_) => actions.undo = Some(command_in(global, operation, "resume --undo")),
                 Cure::ReplaceIfGone(nodes) => actions.advice.push(advise_repair(nodes)),
                 Cure::ResumeIfGone { machines, .. } => {
                     let names = Vec::from_iter(machines.iter().map(as_argument)).join(",");
-                    let resume = command_in(global, journal, format_args!("resume --gone {}", quote(&names)));
+                    let resume =
+                        command_in(global, operation, format_args!("resume --gone {}", quote(&names)));
                     actions.advice.push(format!("if {names} is gone for good, continue with {resume}"));
                 }
                 _ => {}

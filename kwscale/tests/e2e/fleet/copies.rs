@@ -92,7 +92,8 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
 
     // Behind NAT, a machine has only its store to show.
     fleet.root("adm", "mkdir /var/lib/kaiwudb.node-4");
-    fleet.run_with_entry("ssh = \"adm\"", "safe-to-wipe db4").exit(0);
+    fleet.run_with_entry("ssh = \"adm\"", "safe-to-wipe db4").exit(REFUSED).says(&["--accept site"]);
+    fleet.run_with_entry("ssh = \"adm\"", "safe-to-wipe db4 --accept site").exit(0);
 }
 
 /// The inspection of db2 takes longer than `status` waits for a silent host.

@@ -214,7 +214,9 @@ impl<'a> Sites<'a> {
         self.north
             .root("db4", &format!("echo '[config] clusterID: {SOUTH}' >>/var/lib/kaiwudb/logs/kwbase.log"));
         self.run(Astray::Nothing, "safe-to-wipe db4").exit(REFUSED).says(&[SOUTH, "--accept other_cluster"]);
-        self.run(Astray::Nothing, "safe-to-wipe db4 --accept other_cluster").exit(0).says(&[SOUTH, "watchdog"]);
+        self.run(Astray::Nothing, "safe-to-wipe db4 --accept other_cluster")
+            .exit(0)
+            .says(&[SOUTH, "watchdog"]);
         self.run(Astray::Nothing, &format!("plan {change}"))
             .exit(REFUSED)
             .says(&["--accept old-data-cluster"]);
