@@ -181,3 +181,21 @@ async fn scale_out_keeps_counts_of_arrivals_while_it_waits_for_balance() {
     let while_balancing = records.get(end_of(balancing - 1).unwrap()..end_of(balancing).unwrap()).unwrap();
     assert!(while_balancing.iter().any(|record| matches!(record, Record::RowsEqual { .. })));
 }
+
+#[tokio::test(start_paused = true)]
+async fn scale_out_counts_an_arrival_only_when_that_count_can_be_kept() {
+    let plant = plant_with_usual_ids(3).await;
+    let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
+    // Copies are under way all the time, so each arrival stays unsettled for a minute.
+    plant.world.cluster().set_series_costs("plant", "meters", Duration::ZERO, MINUTE / 2).unwrap();
+
+    plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    let counts = plant.counter.take_counts();
+    let arrivals = counts.iter().filter(|nodes| nodes.contains(&NodeId(4))).count();
+    let mut held = series_ranges(&plant.world);
+    held.retain(|range| plant.holders(*range).contains(&NodeId(4)));
+    let held = held.len();
+    assert!(held > 2);
+    assert!((held..=held + 2).contains(&arrivals), "{held} arrivals were counted {arrivals} times");
+}

@@ -65,7 +65,7 @@ impl Keeper {
     /// Keeps the count of a range, if it has covered every replica that was listed.
     pub(super) fn note_equal(&mut self, range: &RangeRow, counted: usize, now: Timestamp) {
         let is_as_listed = self.listed.as_ref().is_some_and(|listed| !listed.differs_from(range));
-        if !is_as_listed || counted < range.replicas.len() || self.is_unsettled(range.range_id) {
+        if !is_as_listed || counted < range.replicas.len() || self.unsettled.contains(&range.range_id) {
             return;
         }
 
@@ -73,10 +73,6 @@ impl Keeper {
         if now.duration_since(*self.batch_began.get_or_insert(now)) >= BATCH_TIME {
             self.end_batch();
         }
-    }
-
-    pub(super) fn is_unsettled(&self, range: RangeId) -> bool {
-        self.unsettled.contains(&range)
     }
 
     pub(super) fn end_batch(&mut self) {
@@ -144,9 +140,12 @@ impl Keeper {
     }
 
     /// Waits until no second copy can empty a replica that the pass is about to count. A sample does not wait,
-    /// and does not keep the counts of such replicas.
+    /// and does not keep the counts of such replicas. While data moves, it leaves them to the next sample.
     pub(super) async fn outwait_second_copies(&mut self, view: &mut View<'_>, standings: &mut Standings) {
         let ahead = self.find_unsettled(&view.obs, standings);
+        if view.effort.is_midway() {
+            return standings.postpone(&self.unsettled);
+        }
         if self.unsettled.is_empty() || !view.effort.is_proof() {
             return;
         }

@@ -130,12 +130,7 @@ impl<'c, 'a> Pass<'c, 'a> {
     }
 
     fn uncounted_ranges(&self) -> Vec<RangeId> {
-        let mut ranges = self.counter.standings.uncounted(&self.counter.view.obs);
-        if let Some(keeper) = &self.counter.keeper {
-            // Their counts cannot be kept, so they only get the time that is left.
-            ranges.sort_by_key(|range| keeper.is_unsettled(*range));
-        }
-        ranges
+        self.counter.standings.uncounted(&self.counter.view.obs)
     }
 
     /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a

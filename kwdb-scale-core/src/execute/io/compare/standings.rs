@@ -150,6 +150,15 @@ impl Standings {
         }
     }
 
+    /// Leaves out these ranges, unless they have a result already.
+    pub(super) fn postpone(&mut self, ranges: &BTreeSet<RangeId>) {
+        for (range, standing) in &mut self.by_range {
+            if standing.is_uncounted() && ranges.contains(range) {
+                *standing = Standing::Skipped(Skip::Changed);
+            }
+        }
+    }
+
     pub(super) fn suspicions(&self) -> impl Iterator<Item = (RangeId, &Suspicion)> {
         self.iter().filter_map(|(range, standing)| match standing {
             Standing::Differs(suspicion) => Some((range, suspicion)),
