@@ -33,6 +33,7 @@
 //!     trust (`rewrites.rs`).
 //! 21. Unless that risk was accepted, no operation but a repair succeeds beside a short replica that it could have
 //!     counted, or takes the last complete replica of a range (`copies.rs`).
+//! 22. A wipe is allowed only for a removed node, and only with what the caller has accepted (`wipes.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -84,6 +85,7 @@ mod scene;
 mod settings;
 mod store;
 mod timing;
+mod wipes;
 mod year;
 
 use std::ops::Range;

@@ -48,6 +48,7 @@ outcomes![
     RowsRewritten,
     ShortCopyCured,
     RepairLeftUnproven,
+    WipeAllowed,
 ];
 
 /// Returns how often each outcome was reached, including those that never were.

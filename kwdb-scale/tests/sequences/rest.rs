@@ -42,6 +42,7 @@ pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
             restart_members(scene);
             scene.world.advance(BETWEEN_ACTIONS);
             check_end_state(scene)?;
+            Box::pin(crate::wipes::ask_about_wipes(scene)).await?;
             return Box::pin(crate::outage::obey_the_report(scene)).await;
         };
         let tried = tries.entry(operation.past().id().to_owned()).or_default();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kwdb_scale::{NodeId, StopRequest};
+use kwdb_scale::{NodeId, StopRequest, Untested};
 
 use crate::Checked;
 use crate::action::Operator;
@@ -16,7 +16,11 @@ const DOWNTIME: Duration = Duration::from_secs(15);
 impl Scene {
     pub(crate) async fn restart_in_turn(&self, operator: Operator, nodes: &[NodeId]) -> Checked {
         for &node in nodes {
-            let request = StopRequest::new([node]).patience(PATIENCE);
+            let mut request = StopRequest::new([node]).patience(PATIENCE);
+            // An accepted condition is still tested if it can be.
+            if node.0.is_multiple_of(2) {
+                request = request.accept(Untested::CatchingUp);
+            }
             let answer = self.cluster(operator).ok_to_stop(request).await;
             if !answer.is_ok_and(|answer| answer.is_yes()) {
                 return Ok(());

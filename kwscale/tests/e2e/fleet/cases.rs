@@ -3,10 +3,19 @@
 use super::{Fleet, INSTALL, Layout, NO_MATCH, SECRET, STATE};
 use crate::support::{Case, Out, REFUSED, STOPPED, USAGE};
 
+/// Gives a real cluster rows, which a wipe must then account for.
+const SERIES: &str = "CREATE TS DATABASE d; \
+    CREATE TABLE d.t (ts TIMESTAMP NOT NULL, v INT) TAGS (id INT NOT NULL) PRIMARY TAGS (id); \
+    INSERT INTO d.t VALUES (1750000000000, 1, 1)";
+
 pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.await_members(&[1, 2, 3]);
     fleet.configure_db(4);
+    plant_secret_in_units(&fleet);
+    if case.real.is_some() {
+        fleet.root("db1", &fleet.client_command(&format!("sql -e '{SERIES}'")));
+    }
 
     fleet.ops("kwscale check scale-out db4 --certificates issue").exit(REFUSED).says(&["--install"]);
     let plan = fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&[
@@ -16,14 +25,37 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     ]);
     assert!(!plan.stdout.contains("host-limits"));
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
-    fleet.ops(&format!("grep -r {SECRET} .")).exit(NO_MATCH);
+    assert_secret_stays_on_the_hosts(&fleet);
 
     assert_db4_is_an_unprivileged_copy(&fleet);
     reboot_db4_and_await_members(&fleet, &[1, 2, 3, 4]);
 
     detached_scale_in_outlives_the_login(&fleet);
+    fleet.ops("kwscale safe-to-wipe db4").exit(0);
     db4_rejoins_without_a_new_installation(&fleet);
     reboot_db4_and_await_members(&fleet, &[1, 2, 3, 5]);
+    fleet.ops(&format!("grep -r {SECRET} .")).exit(NO_MATCH);
+}
+
+/// The members' environment file has it already.
+fn plant_secret_in_units(fleet: &Fleet<'_>) {
+    fleet.root_on_members(&format!(
+        "sed -i '/^EnvironmentFile=/a Environment=UNIT_TOKEN={SECRET}' /etc/systemd/system/kaiwudb.service; \
+         sed -i '/^ExecStop=/a ExecStopPost=/bin/true --password={SECRET}' /etc/systemd/system/kaiwudb.service; \
+         systemctl daemon-reload"
+    ));
+}
+
+/// Searches the plan, the journal, and all that the commands print which read units.
+fn assert_secret_stays_on_the_hosts(fleet: &Fleet<'_>) {
+    let commands =
+        ["hosts", "status", "history", "check scale-in db4", "safe-to-wipe db4", "observe -o /dev/stdout"];
+    for command in commands {
+        fleet.ops(&format!("KWSCALE_LOG=trace kwscale --verbose {command} >>printed 2>&1"));
+    }
+
+    fleet.ops("grep -q kaiwudb printed").exit(0);
+    fleet.ops(&format!("grep -r {SECRET} .")).exit(NO_MATCH);
 }
 
 fn assert_db4_is_an_unprivileged_copy(fleet: &Fleet<'_>) {
