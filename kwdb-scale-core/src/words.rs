@@ -78,7 +78,7 @@ pub fn size(bytes: u64) -> String {
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
     let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
-    parse_size::parse_size(text).ok().filter(|_| has_unit)
+    if has_unit { parse_size::parse_size(text).ok() } else { None }
 }
 
 /// Returns the message of a caught panic.

@@ -78,8 +78,10 @@ impl Renaming {
         }
 
         let has_flags = key.starts_with("Exec") || line.text.contains("--");
-        let address = self.address.as_ref().filter(|(old, _)| names(&line.text, old));
-        let Some((old, new)) = address.filter(|_| !has_flags && key != "Description") else {
+        if has_flags || key == "Description" {
+            return (self.apply(&line.text), None);
+        }
+        let Some((old, new)) = self.address.as_ref().filter(|(old, _)| names(&line.text, old)) else {
             return (self.apply(&line.text), None);
         };
 

@@ -211,7 +211,7 @@ mod tests {
     fn endless_script_is_a_usage_error() {
         let failure = read_to_limit("the script", Path::new("/dev/zero")).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
-        assert!(failure.to_string().contains("/dev/zero has more than"), "{failure}");
+        assert!(failure.to_string().contains("larger than the limit of 256 MiB"), "{failure}");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::string::FromUtf8Error;
 use std::time::Duration;
 
+use kwdb_scale_core::file::read_up_to;
 use kwdb_scale_core::ports::Command;
 
 use crate::cli::ExecArgs;
@@ -11,7 +12,7 @@ use crate::failure::Failure;
 use crate::screen::exec_output::OUTPUT_MIB;
 
 /// Maximum size of a script or file. One copy of it is held in memory.
-const MAX_INPUT_BYTES: u64 = 256 << 20;
+const INPUT_MIB: u64 = 256;
 /// A longer script goes to the host's shell on standard input instead of as an argument. Linux limits an
 /// argument to 128 KiB, and each quote takes four bytes once escaped.
 const LONGEST_INLINE_SCRIPT: usize = 24 << 10;
@@ -81,26 +82,10 @@ pub(super) fn read_with_mode(what: &str, path: &Path) -> Result<(Vec<u8>, u32), 
     Ok((read_to_limit(what, path)?, found.permissions().mode() & 0o777))
 }
 
-/// Reads a file, pipe or terminal to its end, and fails if it has more than `MAX_INPUT_BYTES`. `what` names
+/// Reads a file, pipe or terminal to its end, and fails if it has more than `INPUT_MIB`. `what` names
 /// it in errors, such as "the script". A pipe blocks until its writer closes it. Ctrl-C still works
 /// meanwhile, because the signal handlers are installed later.
 pub(super) fn read_to_limit(what: &str, path: &Path) -> Result<Vec<u8>, Failure> {
-    use std::io::Read as _;
-    let mut content = Vec::new();
-    let reading = std::fs::File::open(path).and_then(|file| {
-        let size = file.metadata()?.len();
-        if size <= MAX_INPUT_BYTES {
-            // Read one byte more than the limit, to detect input that exceeds it.
-            file.take(MAX_INPUT_BYTES + 1).read_to_end(&mut content)?;
-        }
-        Ok(size)
-    });
-    let size = reading.map_err(|e| Failure::unreadable(what, path, &e))?;
-    if size > MAX_INPUT_BYTES || content.len() as u64 > MAX_INPUT_BYTES {
-        let shown = path.display();
-        return Err(Failure::usage(format!(
-            "{what} {shown} has more than {MAX_INPUT_BYTES} bytes: use a smaller one"
-        )));
-    }
-    Ok(content)
+    let reading = std::fs::File::open(path).and_then(|file| read_up_to(&file, INPUT_MIB));
+    reading.map_err(|e| Failure::unreadable(what, path, &e))
 }
