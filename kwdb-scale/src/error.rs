@@ -247,6 +247,11 @@ impl Error {
         Self::Refused(Refusal::with_cures(vec![finding], cures))
     }
 
+    /// Creates a refusal that only a person can cure.
+    pub(crate) fn needs_person(check: &str, message: &str, cure: &str) -> Self {
+        Self::refused(check, message, cure, vec![Cure::Person(cure.to_owned())])
+    }
+
     pub(crate) fn unreadable(kind: PortErrorKind, why: impl Into<String>) -> Self {
         Self::Unreadable(PortError::new(kind, why))
     }

@@ -52,13 +52,13 @@ fn leaving_node<'a>(machine: &NodeRef, plan: &Plan, observation: &'a Observation
 fn not_in_the_plan(machine: &NodeRef) -> Error {
     let message = format!("{machine} neither leaves nor joins in this operation");
     let cure = "check the name; for any other lost machine, plan a replacement or a scale-in with --gone";
-    Error::refused("targets-known", &message, cure, vec![Cure::Person(cure.to_owned())])
+    Error::needs_person("targets-known", &message, cure)
 }
 
 fn still_live(machine: &NodeRef) -> Error {
     let message = format!("{machine} is stated to be gone, but its node is live");
     let cure = "if it has just died, try again in 15 s; if it is running, do not state that it is gone";
-    Error::refused("gone-down", &message, cure, vec![Cure::Person(cure.to_owned())])
+    Error::needs_person("gone-down", &message, cure)
 }
 
 fn needs_an_undo(machine: &NodeRef, past: &Past) -> Error {

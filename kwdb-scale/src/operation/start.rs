@@ -194,13 +194,13 @@ impl Cluster {
             let is_repair = plan.request.operation.is_repair();
             if !is_repair && let Some(message) = self.describe_changed_hooks(&plan.request) {
                 let cure = "make the plan again, or configure its hooks";
-                return Err(Error::refused("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]));
+                return Err(Error::needs_person("hooks", &message, cure));
             }
             if self.bypasses_store() && !is_repair {
                 let message =
                     "a local journal is only for removing dead nodes, because other machines use the store";
                 let cure = "leave out the journal directory, and wait for the store if it is down";
-                return Err(Error::refused("store", message, cure, vec![Cure::Person(cure.to_owned())]));
+                return Err(Error::needs_person("store", message, cure));
             }
 
             let certified = plan.steps.iter().filter_map(|step| match step {

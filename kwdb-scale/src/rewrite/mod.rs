@@ -37,7 +37,6 @@ use self::statements::{Gateway, Sessions};
 use self::survey::Nodes;
 use self::watch::Watch;
 use crate::cluster::Cluster;
-use crate::cure::Cure;
 use crate::error::Error;
 use crate::operation::find_node;
 use crate::rows::{RowStatus, Seen};
@@ -212,7 +211,7 @@ impl Cluster {
 }
 
 fn refusal(Obstacle { check, message, cure }: Obstacle) -> Error {
-    Error::refused(check, &message, &cure, vec![Cure::Person(cure.clone())])
+    Error::needs_person(check, &message, &cure)
 }
 
 fn stop_on_request() -> Obstacle {
