@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::ownership::Extent;
+use crate::history::Extent;
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
@@ -225,7 +225,7 @@ impl Cluster {
         Box::pin(async move {
             let mut details = observe_details(&*self.ports().facts, observation).await;
             self.add_own_details(observation, &mut details).await;
-            self.add_removed_nodes(observation, &mut details, Extent::All).await;
+            self.read_removed_nodes(observation, &mut details, Extent::All).await;
             details
         })
     }

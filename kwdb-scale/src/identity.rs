@@ -13,10 +13,10 @@ use kwdb_scale_core::topology::{Address, ClusterId};
 use kwdb_scale_local::FileJournals;
 
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
-use crate::cure::Cure;
 use crate::error::Error;
+use crate::history::Extent;
 use crate::history::{History, Past};
-use crate::ownership::{Extent, Owner};
+use crate::ownership::Owner;
 use crate::progress::Snapshot;
 use crate::store::StoreOwner;
 
@@ -124,7 +124,7 @@ impl Cluster {
             self.0.access.name()
         );
         let cure = "choose another name in [store] for this cluster";
-        Err(Error::refused("store", &message, cure, vec![Cure::Person(cure.to_owned())]))
+        Err(Error::needs_person("store", &message, cure))
     }
 
     /// Finds out whether the journals in the shared store are this cluster's or another's, and caches that.
@@ -183,7 +183,7 @@ impl Cluster {
             past.goal()
         );
         let cure = "check the route or VPN, and put the id of the cluster that you mean into [cluster]";
-        Err(Error::refused("journals-shared", &message, cure, vec![Cure::Person(cure.to_owned())]))
+        Err(Error::needs_person("journals-shared", &message, cure))
     }
 
     /// Returns the findings of a plan that say that the observed cluster may be the wrong one.
@@ -247,8 +247,7 @@ impl Cluster {
 }
 
 fn refuse_for(Finding { check, message, cure, .. }: Finding) -> Result<(), Error> {
-    let cure = cure.unwrap_or_default();
-    Err(Error::refused(&check, &message, &cure, vec![Cure::Person(cure.clone())]))
+    Err(Error::needs_person(&check, &message, &cure.unwrap_or_default()))
 }
 
 /// Fails unless the observed cluster answers SQL at `address`.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::history::{Extent, RECENT_JOURNALS};
 use kwdb_scale_core::details::Configuration;
 use kwdb_scale_core::execute::{Record, SeedAnswers, SeedRules};
 use kwdb_scale_core::kwbase::ExpectedCluster;
@@ -17,9 +18,6 @@ use kwdb_scale_core::ports::{Journals, PortError};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeClass};
 use kwdb_scale_local::FileJournals;
-
-/// This many journals in a row show that no other cluster is active beside ours.
-const RECENT_JOURNALS: usize = 5;
 
 type Addresses = BTreeSet<Address>;
 
@@ -110,28 +108,6 @@ impl Ownership {
                     return;
                 }
             }
-        }
-    }
-}
-
-/// The newest journals nearly always decide, and the list of all grows with the history.
-#[derive(Clone, Copy)]
-pub(crate) enum Extent {
-    Newest,
-    All,
-}
-
-impl Extent {
-    pub(crate) const IN_TURN: [Self; 2] = [Self::Newest, Self::All];
-
-    pub(crate) async fn list(self, journals: &dyn Journals) -> Result<Vec<String>, PortError> {
-        match self {
-            Self::Newest => {
-                // The older ones among those are not contiguous.
-                let mut ids = journals.recent(RECENT_JOURNALS).await?;
-                Ok(ids.split_off(ids.len().saturating_sub(RECENT_JOURNALS)))
-            }
-            Self::All => journals.list().await,
         }
     }
 }

@@ -165,9 +165,10 @@ fn safe_to_wipe_with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
     host.stores[0].advertised = Fact::Known(Some(address(5)));
     change(&mut host);
     let observation = cluster.observe();
-    let answer = safe_to_wipe_with(&observation, &Details::default(), &[REMOVED_NODE]);
+    let mut answer = safe_to_wipe_with(&observation, &Details::default(), &[REMOVED_NODE]);
     assert!(answer.is_yes(), "{answer}");
-    answer.with_directories(&observation, &host)
+    answer.add_directories(&observation, &host);
+    answer
 }
 
 #[test]

@@ -21,9 +21,10 @@ use kwdb_scale_core::topology::{Address, HostName, NodeClass};
 use super::SharedRows;
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::history::Extent;
 use crate::history::row_evidence::add_fuller_copies;
 use crate::history::{FinishedOperations, History, Past};
-use crate::ownership::Extent;
 
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {
@@ -50,7 +51,7 @@ impl Caller for CheckInputs {
             // Only a deletion is worth the wait for all journals of a distant store.
             let may_skip_old_journals = self.old_data != OldData::Delete && self.cluster.store().is_some();
             let extent = if may_skip_old_journals { Extent::Newest } else { Extent::All };
-            self.cluster.add_removed_nodes(observation, details, extent).await;
+            self.cluster.read_removed_nodes(observation, details, extent).await;
         }
     }
 
@@ -139,15 +140,13 @@ impl Cluster {
         }
     }
 
-    /// Adds what the journals say about the stores of removed nodes: which nodes an operation has stopped, which
-    /// may have rows that the cluster lacks, and which addresses another cluster has taken since.
-    pub(crate) async fn add_removed_nodes(
+    /// Reads the journals for [`add_removed_nodes`](Self::add_removed_nodes), if a node has been removed.
+    pub(crate) async fn read_removed_nodes(
         &self,
         observation: &Observation,
         details: &mut Details,
         extent: Extent,
     ) {
-        let Some(cluster) = observation.cluster_id.known() else { return };
         if observation.of_class(NodeClass::Removed).next().is_none() {
             return;
         }
@@ -156,11 +155,23 @@ impl Cluster {
             Extent::Newest => self.read_recent_history().await,
             Extent::All => self.read_history(&FinishedOperations::new()).await,
         };
+        self.add_removed_nodes(observation, details, history.as_ref());
+    }
+
+    /// Adds what the journals say about the stores of removed nodes: which nodes an operation has stopped, which
+    /// may have rows that the cluster lacks, and which addresses another cluster has taken since.
+    pub(crate) fn add_removed_nodes(
+        &self,
+        observation: &Observation,
+        details: &mut Details,
+        history: Result<&History, &Error>,
+    ) {
+        let Some(cluster) = observation.cluster_id.known() else { return };
         match history {
             Ok(history) => {
-                details.taken = self.addresses_taken_by_others(&history);
+                details.taken = self.addresses_taken_by_others(history);
 
-                let history = history.only(cluster);
+                let history = history.clone().only(cluster);
                 details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
                 add_fuller_copies(details, observation, &history);
                 details.needed = self.addresses_still_needed(&history);

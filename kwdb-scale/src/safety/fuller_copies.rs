@@ -1,5 +1,6 @@
 //! Finds out whether the disks of a node that has died may have rows that the cluster lacks.
 
+use crate::error::Error;
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::comparison::{CRASH_CHECK, Comparison, Crash};
@@ -15,7 +16,7 @@ use crate::history::row_evidence::Evidence;
 
 const ASK_AGAIN: SignedDuration = SignedDuration::from_mins(1);
 
-/// Whether the answer still lacks a comparison of all rows.
+/// The need for a comparison of all rows.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Counting {
     Needed,
@@ -24,17 +25,18 @@ pub(super) enum Counting {
 
 impl Cluster {
     /// Judges the nodes by the journals, and by the comparison of all `rows` if one was made.
-    pub(super) async fn look_for_fuller_copies(
+    pub(super) fn look_for_fuller_copies(
         &self,
         draft: &mut Draft<'_>,
         observation: &Observation,
+        history: Result<History, Error>,
         counts_after_skip: bool,
         rows: Option<&Comparison>,
     ) -> Counting {
         if !observation.has_series() {
             return Counting::Needless;
         }
-        let history = match self.history_with_running(observation).await {
+        let history = match own_operations(history, observation) {
             Ok(history) => history,
             Err(why) => {
                 draft.answer.objections.push(unknown_history_objection(&why));
@@ -72,12 +74,11 @@ impl Cluster {
         }
         Counting::Needless
     }
+}
 
-    async fn history_with_running(&self, observation: &Observation) -> Result<History, String> {
-        let cluster = observation.cluster_id.known().ok_or("the cluster's id is unknown")?;
-        let history = self.history_of(cluster).await.map_err(|error| error.to_string())?;
-        Ok(self.with_running(history).await)
-    }
+fn own_operations(history: Result<History, Error>, observation: &Observation) -> Result<History, String> {
+    let cluster = observation.cluster_id.known().ok_or("the cluster's id is unknown")?;
+    Ok(history.map_err(|error| error.to_string())?.only(cluster))
 }
 
 fn judge_comparison(draft: &mut Draft<'_>, nodes: &[NodeId], rows: &Comparison, observation: &Observation) {

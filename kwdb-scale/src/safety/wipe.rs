@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::comparison::{Comparison, Effort};
+use kwdb_scale_core::execute::observe_details;
 use kwdb_scale_core::host_facts::{DirectoryUser, HostFacts};
 use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
@@ -133,15 +134,20 @@ impl Cluster {
         rows: Option<&Comparison>,
     ) -> Result<(Draft<'a>, Counting), Error> {
         let nodes = self.nodes_in_question(Question::SafeToWipe, &request.nodes, observation)?;
-        let answer = safe_to_wipe_with(observation, &self.details(observation).await, &nodes);
 
-        let mut draft = Draft::new(answer, &request.accepted);
+        let history = self.journalled().await;
+        let mut details = observe_details(&*self.ports().facts, observation).await;
+        self.add_own_details(observation, &mut details).await;
+        self.add_removed_nodes(observation, &mut details, history.as_ref());
+
+        let mut draft = Draft::new(safe_to_wipe_with(observation, &details, &nodes), &request.accepted);
         if draft.has_passed_all_tests() {
             self.confirm_on_hosts(&mut draft, observation).await;
         }
         self.test_site(&mut draft, observation);
 
-        let counting = self.look_for_fuller_copies(&mut draft, observation, request.counts_rows, rows).await;
+        let counting =
+            self.look_for_fuller_copies(&mut draft, observation, history, request.counts_rows, rows);
         Ok((draft, counting))
     }
 
@@ -201,7 +207,7 @@ impl Cluster {
                 judge_directories(draft, observation, &facts);
             }
 
-            // `users` are the processes that use the directories, and `with_directories` has reported any
+            // `users` are the processes that use the directories, and `add_directories` has reported any
             // node among them. It may be another node, so do not advise stopping it.
             let has_node = facts.users.known().is_some_and(|users| users.iter().any(DirectoryUser::is_node));
             if has_node || !hosts.nodes_on(host).is_empty() {
@@ -216,9 +222,9 @@ impl Cluster {
                 deadline: self.policy().act_deadline.unsigned_abs(),
             };
             match lifecycle.process(&node).await {
-                // If the host cannot see every process, that proves nothing. `with_directories` has objected to it.
+                // If the host cannot see every process, that proves nothing. `add_directories` has objected to it.
                 Ok(ProcessState::Stopped) if facts.users.known().is_none() => {}
-                Ok(process) => draft.answer = draft.answer.clone().with_process(id, host, process),
+                Ok(process) => draft.answer.add_process(id, host, process),
                 Err(error) => draft.leave_untested(Untested::Directories, silent_host(id, host, &error)),
             }
         }
@@ -226,7 +232,7 @@ impl Cluster {
 }
 
 fn judge_directories(draft: &mut Draft<'_>, observation: &Observation, facts: &HostFacts) {
-    draft.answer = draft.answer.clone().with_directories(observation, facts);
+    draft.answer.add_directories(observation, facts);
 
     if let Some(why) = observation.describe_foreign_log(facts) {
         let cure = "check that the login leads to the right site, and ask safe-to-wipe with the configuration of \

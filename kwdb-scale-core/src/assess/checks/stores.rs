@@ -385,11 +385,11 @@ fn wipe_objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Ve
 /// Checks that the cluster no longer needs the old data, and that no process or other node on the host uses
 /// it.
 fn assess_wipe_safety(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answer {
-    let answer = safe_to_move(cx.obs, &old.ids());
-    match cx.host_facts(host) {
-        Some(facts) => answer.with_users(cx.obs, facts),
-        None => answer,
+    let mut answer = safe_to_move(cx.obs, &old.ids());
+    if let Some(facts) = cx.host_facts(host) {
+        answer.add_users(cx.obs, facts);
     }
+    answer
 }
 
 fn delete_or_move_obstacles(
@@ -568,7 +568,7 @@ pub(super) fn report_foreign_logs(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|(host, _)| OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some());
     let is_deleted = cx.request.options.old_data == OldData::Delete;
     let describe_doubt = |facts| {
-        let unproven_site = cx.obs.describe_unproven_site(facts).filter(|_| is_deleted);
+        let unproven_site = if is_deleted { cx.obs.describe_unproven_site(facts) } else { None };
         cx.obs.describe_foreign_log(facts).or(unproven_site)
     };
     let messages = cleared.filter_map(|(_, facts)| describe_doubt(facts));

@@ -5,8 +5,8 @@
 //! still be needed afterwards.
 //!
 //! [`safe_to_wipe_with`] checks that the nodes are removed, so that the cluster needs nothing on their disks.
-//! Only their hosts can report what runs there now, so also call [`Answer::with_process`] and
-//! [`Answer::with_directories`].
+//! Only their hosts can report what runs there now, so also call [`Answer::add_process`] and
+//! [`Answer::add_directories`].
 
 mod directories;
 mod stop;
@@ -59,8 +59,7 @@ impl Answer {
 
     /// Adds the state of a node's process, as its host reports it. The members cannot know this: a node that
     /// is only cut off from the network looks removed to them, and may return.
-    #[must_use]
-    pub fn with_process(mut self, node: NodeId, host: &HostName, process: ProcessState) -> Self {
+    pub fn add_process(&mut self, node: NodeId, host: &HostName, process: ProcessState) {
         let fact = format!("process of {node}");
         match process {
             ProcessState::Running => self.add_objection(
@@ -75,39 +74,32 @@ impl Answer {
                 Retry::WhenFactChanges(fact),
             ),
         }
-        self
     }
 
     /// Adds the reasons against wiping that only the nodes' host can show: a process or another node now uses
     /// the store directories, they hold exports, or a node would start there by itself.
-    #[must_use]
-    pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
-        let mut answer = self.with_users(observation, host);
+    pub fn add_directories(&mut self, observation: &Observation, host: &HostFacts) {
+        self.add_users(observation, host);
         for (path, why_unknown) in host.exports() {
             let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
-            answer.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
+            self.add_objection(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
         }
 
         if let Some(why) = host.why_autostart_is_unknown() {
-            answer.object_to_unknown(&format!("whether host {} would start its node again", host.host), why);
+            self.object_to_unknown(&format!("whether host {} would start its node again", host.host), why);
         }
         if let Some(start) = host.certain_autostart() {
             let name = &host.host;
             let message =
                 format!("on host {name}, {}: with an empty disk, it would join as a new member", start.cause);
-            answer.add_objection(
-                message,
-                &start.cure,
-                Retry::WhenFactChanges(format!("owner of host {name}")),
-            );
+            self.add_objection(message, &start.cure, Retry::WhenFactChanges(format!("owner of host {name}")));
         }
-        answer
     }
 
     /// Adds reasons not to touch the host's stores: a process still uses them, or they belong to another
-    /// node. Unlike the rest of [`with_directories`](Self::with_directories), this applies even if the stores
+    /// node. Unlike the rest of [`add_directories`](Self::add_directories), this applies even if the stores
     /// are only renamed.
-    pub(crate) fn with_users(mut self, observation: &Observation, host: &HostFacts) -> Self {
+    pub(crate) fn add_users(&mut self, observation: &Observation, host: &HostFacts) {
         let objections = directory_objections(observation, &self.nodes, host);
         if objections.is_empty() {
             self.evidence.push(format!("no process uses the directories of host {}", host.host));
@@ -115,7 +107,6 @@ impl Answer {
         for (message, cure) in objections {
             self.add_objection(message, cure, Retry::WhenFactChanges(format!("store of host {}", host.host)));
         }
-        self
     }
 
     fn new(question: Question, nodes: &[NodeId]) -> Self {

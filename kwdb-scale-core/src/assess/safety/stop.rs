@@ -174,9 +174,7 @@ pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -
     }
 
     match &details.streams {
-        None => {
-            answer.evidence.push("streams were not checked: the FactSource does not report them".to_owned())
-        }
+        None => {}
         Some(Fact::Unknown(why)) => answer.object_to_unknown("whether a stream is enabled", why),
         Some(Fact::Known(streams)) => {
             if let Some(message) = enabled_streams(streams) {
