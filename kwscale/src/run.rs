@@ -107,8 +107,9 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
             commands::safety::ok_to_stop(ui, global, &cli::names_in(nodes), *wait, streams.is_some(), accept)
                 .await
         }
-        Command::SafeToWipe { nodes, accept, count_rows } => {
-            commands::safety::safe_to_wipe(ui, global, &cli::names_in(nodes), accept, *count_rows).await
+        Command::SafeToWipe { nodes, accept, count_rows, journal } => {
+            let nodes = cli::names_in(nodes);
+            commands::safety::safe_to_wipe(ui, global, &nodes, accept, *count_rows, journal.as_deref()).await
         }
 
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,

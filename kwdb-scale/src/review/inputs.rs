@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::journals::damage_error;
 use async_trait::async_trait;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
 use kwdb_scale_core::assess::{for_observation, resolve};
@@ -175,6 +176,8 @@ impl Cluster {
                 details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
                 add_fuller_copies(details, observation, &history);
                 details.needed = self.addresses_still_needed(&history);
+                details.journals_error =
+                    history.damaged().next().map(|journal| damage_error(journal).to_string());
             }
             Err(error) => details.journals_error = Some(error.to_string()),
         }

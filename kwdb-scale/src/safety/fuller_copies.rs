@@ -15,6 +15,8 @@ use crate::history::History;
 use crate::history::row_evidence::Evidence;
 
 const ASK_AGAIN: SignedDuration = SignedDuration::from_mins(1);
+const HOW_TO_ACCEPT: &str =
+    "check that the cluster has the newest rows, or copy the store, and add --accept rows";
 
 /// The need for a comparison of all rows.
 #[derive(Clone, Copy, PartialEq)]
@@ -102,12 +104,11 @@ fn describe_members_that_are_down(observation: &Observation) -> impl Iterator<It
 }
 
 fn skipped_count(node: NodeId) -> Gap {
-    let id = node.0;
     Gap::lasting(
         format!(
             "it is unknown whether {node} has rows that the cluster lacks, because its repair has counted none"
         ),
-        format!("count them now: kwscale safe-to-wipe {id} --count-rows; or {}", advice_to_accept(&[node])),
+        format!("add --count-rows to count them now; or {HOW_TO_ACCEPT}"),
     )
 }
 
@@ -116,7 +117,7 @@ fn once_short(node: NodeId) -> Gap {
         format!(
             "{node} may have the best copy of time-series rows, because its removal has found short replicas"
         ),
-        format!("make the replicas equal with kwscale rewrite-rows; then {}", advice_to_accept(&[node])),
+        format!("make the replicas equal with kwscale rewrite-rows; then {HOW_TO_ACCEPT}"),
     )
 }
 
@@ -126,15 +127,7 @@ fn incomparable_rows(nodes: &[NodeId]) -> Gap {
          this cluster",
         format_node_ids(nodes)
     );
-    Gap::lasting(why, advice_to_accept(nodes))
-}
-
-fn advice_to_accept(nodes: &[NodeId]) -> String {
-    let ids = Vec::from_iter(nodes.iter().map(|node| node.0.to_string())).join(" ");
-    format!(
-        "check that the cluster has the newest rows, or copy the store, and run kwscale safe-to-wipe {ids} --accept {}",
-        Untested::Rows
-    )
+    Gap::lasting(why, HOW_TO_ACCEPT)
 }
 
 fn incomplete_comparison_objection(nodes: &[NodeId], rows: &Comparison) -> Finding {

@@ -6,7 +6,8 @@ use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::comparison::{Comparison, Effort};
 use kwdb_scale_core::execute::observe_details;
-use kwdb_scale_core::host_facts::{DirectoryUser, HostFacts};
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::host_facts::{DirectoryUser, HostFacts, StoreContent};
 use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
 use kwdb_scale_core::request::NodeRef;
@@ -14,13 +15,15 @@ use kwdb_scale_core::safety::{Question, safe_to_wipe_with};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::fuller_copies::Counting;
-use super::{Answer, Draft, Gap, Untested};
+use super::{Answer, Draft, Gap, SOON, Untested};
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::history::{History, Why};
 use crate::rows::OnProgress;
 
 const WATCHDOGS: &str =
     "a watchdog such as cron or monit is not seen, and would make the wiped machine join again";
+const IF_OFF_FOR_GOOD: &str = "if the machine is off for good, add --accept directories";
 
 /// The nodes that [`Cluster::safe_to_wipe`] is asked about.
 #[derive(Clone, Debug)]
@@ -141,6 +144,9 @@ impl Cluster {
         self.add_removed_nodes(observation, &mut details, history.as_ref());
 
         let mut draft = Draft::new(safe_to_wipe_with(observation, &details, &nodes), &request.accepted);
+        if let Ok(history) = &history {
+            draft.answer.objections.extend(self.object_to_unseen_operation(history).await);
+        }
         if draft.has_passed_all_tests() {
             self.confirm_on_hosts(&mut draft, observation).await;
         }
@@ -149,6 +155,23 @@ impl Cluster {
         let counting =
             self.look_for_fuller_copies(&mut draft, observation, history, request.counts_rows, rows);
         Ok((draft, counting))
+    }
+
+    /// Only its journal shows which hosts an operation still needs.
+    async fn object_to_unseen_operation(&self, history: &History) -> Option<Finding> {
+        if history.operations().any(|past| past.why() == Some(Why::Running)) {
+            return None;
+        }
+
+        let holder = self.lock_holder().await?;
+        let message =
+            format!("an operation runs that has no journal here, and may need these hosts: {holder}");
+        let objection = Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message);
+        Some(
+            objection
+                .cure("name its journal directory with --journal, or ask again when it has ended")
+                .retry(SOON),
+        )
     }
 
     /// A host's name stands for all its nodes, because the store of an older one may have been moved aside there.
@@ -234,6 +257,10 @@ impl Cluster {
 fn judge_directories(draft: &mut Draft<'_>, observation: &Observation, facts: &HostFacts) {
     draft.answer.add_directories(observation, facts);
 
+    // Such a host shows no exports and no users either, although its real store may have both.
+    if facts.stores.iter().all(|store| store.content == Fact::Known(StoreContent::Absent)) {
+        draft.leave_untested(Untested::Directories, absent_stores(facts));
+    }
     if let Some(why) = observation.describe_foreign_log(facts) {
         let cure = "check that the login leads to the right site, and ask safe-to-wipe with the configuration of \
                     that cluster; if it no longer needs this store, add --accept other_cluster";
@@ -246,29 +273,32 @@ fn judge_directories(draft: &mut Draft<'_>, observation: &Observation, facts: &H
     }
 }
 
+fn absent_stores(facts: &HostFacts) -> Gap {
+    let paths = Vec::from_iter(facts.stores.iter().map(|store| store.path.as_str())).join(", ");
+    Gap::lasting(
+        format!(
+            "host {} has none of its configured stores ({paths}), so its node's data was not seen",
+            facts.host
+        ),
+        "correct `stores` in its [[host]] table; if that directory was deleted, add --accept directories",
+    )
+}
+
 fn unconfigured_host(node: NodeId) -> Gap {
     Gap::lasting(
         format!(
             "no host is configured for {node}: it is unknown whether a process still uses its data directories"
         ),
-        format!("add its [[host]] table; {}", advice_for_a_dead_machine(node)),
+        format!("add its [[host]] table; {IF_OFF_FOR_GOOD}"),
     )
 }
 
 fn silent_host(node: NodeId, host: &HostName, error: &PortError) -> Gap {
     Gap {
         why: format!("cannot determine if {node} is still running on host {host}: {}", error.chain()),
-        cure: format!("make the host reachable; {}", advice_for_a_dead_machine(node)),
+        cure: format!("make the host reachable; {IF_OFF_FOR_GOOD}"),
         retry: Retry::WhenFactChanges(format!("process of {node}")),
     }
-}
-
-fn advice_for_a_dead_machine(node: NodeId) -> String {
-    format!(
-        "if the machine is off for good, run kwscale safe-to-wipe {} --accept {}",
-        node.0,
-        Untested::Directories
-    )
 }
 
 /// Objects to a wipe because the machine that has answered for a host may not be the node's.

@@ -160,8 +160,8 @@ pub(crate) enum Command {
         /// Allow a yes although this condition cannot be tested. The answer gives its name.
         #[arg(long, value_name = "CONDITION", value_delimiter = ',')]
         accept: Vec<Untested>,
-        /// Answer no for any condition that cannot be tested. That is the default.
-        #[arg(long, conflicts_with = "accept")]
+        /// Answer no for any condition that cannot be tested, and is not accepted. That is the default.
+        #[arg(long)]
         require_proof: bool,
         /// Answer yes although a stream is enabled. Its target will miss rows.
         #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
@@ -178,6 +178,9 @@ pub(crate) enum Command {
         /// Compare the time-series rows even if the node's repair had --skip-row-count.
         #[arg(long)]
         count_rows: bool,
+        /// The directory of journals. The default is kwscale-journal beside cluster.toml.
+        #[arg(long, value_name = "DIR")]
+        journal: Option<PathBuf>,
     },
     /// Inspect hosts: system, installation, processes, disks, limits, clock and certificates.
     Hosts {

@@ -102,7 +102,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
     warn_never_start_again(ui, &operation.ledger(), &gone);
     if args.skip_row_count && exit == Exit::Done {
-        ui.say("warning: no rows were counted; keep the disks of the lost machine until status --rows exits with 0");
+        ui.say("warning: no rows were counted; keep the disks of the lost machine until safe-to-wipe --count-rows says yes");
     }
     tidy_after_success(ui, global, &cluster, &survey.journals, exit).await;
     Ok(exit)

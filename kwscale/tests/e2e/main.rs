@@ -334,6 +334,10 @@ const SLOW: &[Entry] = &[
     both("take_over_is_refused_while_a_member_is_down", take_over::is_refused_while_a_member_is_down),
     both("refuses_to_wipe_a_host_that_holds_exports", wipe::refuses_to_wipe_a_host_that_holds_exports),
     both(
+        "wipe_needs_the_journals_and_the_store_in_sight",
+        wipe::wipe_needs_the_journals_and_the_store_in_sight,
+    ),
+    both(
         "haproxy_clients_see_no_error_during_a_replace",
         hooks::haproxy_clients_see_no_error_during_a_replace,
     ),

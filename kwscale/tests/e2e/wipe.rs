@@ -194,3 +194,22 @@ fn kill_node(case: &Case, pid: Pid) {
     kill_process(pid, Signal::KILL).unwrap();
     case.until("the node has ended", 20, || test_kill_process(pid).is_err());
 }
+
+pub(crate) fn wipe_needs_the_journals_and_the_store_in_sight(case: &Case) {
+    let lab = case.lab(4, SPEED, &["--ranges", "4"]);
+    lab.change(&["scale-in", "n4"]);
+    lab.kwscale(&["safe-to-wipe", "n4"]).exit(0);
+
+    let mistyped = lab.edited("mistyped.toml", |text| text.replace("/nodes/n4/store\"", "/nodes/n4/stor\""));
+    let refusal = lab.kwscale_with(&mistyped, &["safe-to-wipe", "n4", "--accept", "rows"]).exit(REFUSED);
+    let cure = "mistyped.toml n4 --accept directories,rows";
+    refusal.says(&["none of its configured stores", cure]);
+
+    let elsewhere = lab.inside("elsewhere");
+    fs::create_dir(&elsewhere).unwrap();
+    let damaged = "20200101T000000.000Z-scale-in-0123456789abcdef";
+    fs::write(elsewhere.join(format!("{damaged}.jsonl")), "damaged\nlines\n").unwrap();
+    lab.kwscale(&["safe-to-wipe", "n4", "--journal", elsewhere.to_str().unwrap()])
+        .exit(REFUSED)
+        .says(&[damaged]);
+}

@@ -181,9 +181,7 @@ async fn repair_that_has_found_short_replicas_needs_equal_ones_and_an_acceptance
     rewrite_rows(&plant.world);
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
     assert_eq!(verdict_of(&answer), (false, json!(["rows"])));
-    assert!(
-        ["rewrite-rows", "safe-to-wipe 3 --accept rows"].iter().all(|cure| answer.to_string().contains(cure))
-    );
+    assert!(["rewrite-rows", "add --accept rows"].iter().all(|cure| answer.to_string().contains(cure)));
 
     assert_eq!(ask_about_n3_accepting_rows(&plant).await, (true, json!(["rows"])));
 }
