@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::secret::redact_urls;
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_tls::Security;
 
@@ -130,7 +131,10 @@ pub(crate) fn host_and_port(address: &Address) -> Result<(&str, u16), PortError>
         Some(port) if port != 0 && !host.is_empty() && !host.contains('/') => Ok((host, port)),
         _ => Err(PortError::new(
             PortErrorKind::Config,
-            format!("'{address}' is not an SQL address (it should look like 10.0.0.1:26257)"),
+            format!(
+                "'{}' is not an SQL address (it should look like 10.0.0.1:26257)",
+                redact_urls(address.as_str())
+            ),
         )),
     }
 }

@@ -4,6 +4,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kwdb_scale_core::secret::redact_urls;
+
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Place {
     Cluster,
@@ -79,7 +81,7 @@ impl fmt::Display for SpecError {
         if let Some(line) = self.line {
             write!(f, ", line {line}")?;
         }
-        write!(f, ": {}", self.what)
+        write!(f, ": {}", redact_urls(&self.what))
     }
 }
 

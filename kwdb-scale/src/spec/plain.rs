@@ -1,5 +1,7 @@
 //! Readable messages for errors in `cluster.toml`.
 
+use kwdb_scale_core::secret::redact_urls;
+
 use super::ClusterSpec;
 
 const MAX_TYPO_DISTANCE: usize = 2;
@@ -17,6 +19,7 @@ pub(super) fn one_line_message(error: &toml::de::Error) -> String {
 /// Rewrites an error of the TOML parser so that it shows what to write. `line` is the text of the faulty
 /// line.
 pub(super) fn explain_parse_error(message: &str, line: &str) -> String {
+    let line = redact_urls(line);
     let line = line.split('#').next().unwrap_or_default();
     if let Some(advice) = explain_stray_characters(line) {
         return advice;
@@ -29,12 +32,35 @@ pub(super) fn explain_parse_error(message: &str, line: &str) -> String {
 
     let advice = if line.starts_with('[') {
         explain_header(message, line)
+    } else if let Some(advice) = explain_without_value(message, line) {
+        Some(advice)
     } else if let Some((key, value)) = line.split_once('=') {
         explain_assignment(message, key.trim(), value.trim())
     } else {
         explain_other_line(message, line)
     };
     advice.unwrap_or_else(|| message.to_owned())
+}
+
+/// Explains a line whose value may be a secret, which the parser's message and our other advice would repeat.
+fn explain_without_value(message: &str, line: &str) -> Option<String> {
+    if message == "duplicate key" {
+        return None;
+    }
+
+    let key = line.split(['=', ':', ' ']).next()?;
+    let is_variable =
+        key.len() > 1 && key.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
+    if key == "env" || key.starts_with("env.") || is_variable {
+        let advice =
+            "the values of `env` are quoted, even numbers: write, for example, `env = { A = \"100\" }`";
+        return Some(advice.to_owned());
+    }
+
+    let is_password = key.ends_with("password") || key.ends_with("passphrase");
+    is_password.then(|| {
+        format!("there is no key `{key}`: name a file or a variable that has it, as in `password_file`")
+    })
 }
 
 fn explain_stray_characters(line: &str) -> Option<String> {
@@ -230,11 +256,6 @@ fn needs_strings(message: &str, value: &str) -> bool {
 /// Shows the value as a well-formed string, or as a list of strings.
 fn suggest_strings(message: &str, key: &str, value: &str) -> String {
     let items = unquoted_items(value.trim_matches(['[', ']', '{', '}', ',', ' ']));
-
-    if key == "env" {
-        return "the values of `env` are quoted, even numbers: write, for example, `env = { A = \"100\" }`"
-            .to_owned();
-    }
 
     // The key takes a list, unless the parser has asked for a single string.
     let is_list = value.starts_with('[') || key == "stores";

@@ -561,3 +561,18 @@ fn two_hosts_with_one_address_are_found_among_very_many() {
 
     assert!(why.contains("hosts h7 and h0 have the same address"), "{why}");
 }
+
+#[test]
+fn errors_repeat_no_password() {
+    let in_cluster =
+        ["seeds = [\"postgresql://root:hunter2@db1:26257/d\"]", "seeds = \"postgresql://root:hunter2@db1\""];
+    let in_host =
+        ["password = hunter2", "password: hunter2", "env = \"PW=hunter2\"", "[host.env]\nPW = hunter2"];
+
+    let files =
+        in_cluster.map(with_cluster_key).into_iter().chain(in_host.map(|line| append(MINIMAL, &[line])));
+    for file in files {
+        let message = parse(&file).err().unwrap();
+        assert!(!message.contains("hunter2"), "{message}");
+    }
+}
