@@ -13,18 +13,27 @@ const CREDENTIALS_MIB: u64 = 4;
 /// Returns the system's error, or [`InvalidData`](io::ErrorKind::InvalidData) beyond `mib` MiB. A regular file is
 /// refused by its size.
 pub fn read_up_to(file: &File, mib: u64) -> io::Result<Vec<u8>> {
-    let limit = mib.saturating_mul(1 << 20);
-    if file.metadata()?.len() > limit {
-        return Err(too_large_error(mib));
-    }
+    check_size(file, mib)?;
 
     // A pipe or a device reports no length, so limit the read as well.
+    let limit = mib.saturating_mul(1 << 20);
     let mut content = Vec::new();
     file.take(limit.saturating_add(1)).read_to_end(&mut content)?;
     if content.len() as u64 > limit {
         return Err(too_large_error(mib));
     }
     Ok(content)
+}
+
+/// Refuses a regular file by its size, for a caller that reads only a part of it.
+///
+/// # Errors
+/// See [`read_up_to`].
+pub fn check_size(file: &File, mib: u64) -> io::Result<()> {
+    if file.metadata()?.len() > mib.saturating_mul(1 << 20) {
+        return Err(too_large_error(mib));
+    }
+    Ok(())
 }
 
 /// Reads a file with a password, a key or certificates.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kwdb_scale_core::execute::JournalRecord;
+use kwdb_scale_core::file::check_size;
 use kwdb_scale_core::ports::{Journal, Journals, PortError, PortErrorKind, async_trait};
 use tokio::sync::OnceCell;
 
@@ -81,6 +82,7 @@ impl Journals for FileJournals {
             let mut line = Vec::new();
             let max_bytes = LARGEST_MIB << 20;
             let read = File::open(&path).and_then(|file| {
+                check_size(&file, LARGEST_MIB)?;
                 let mut reader = BufReader::new(file.take(max_bytes));
                 reader.read_until(b'\n', &mut line)
             });
@@ -129,6 +131,17 @@ mod tests {
 
         let record = Record::Ended { end: End::Done(Vec::new()) };
         journal.append(&JournalRecord { seq: 2, at: ended_at.parse().unwrap(), record }).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn first_record_of_a_journal_beyond_the_limit_is_refused_by_its_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let journals = FileJournals::in_dir(dir.path());
+        File::create(journals.path("huge")).unwrap().set_len(2 << 30).unwrap();
+
+        let error = journals.first("huge").await.unwrap_err();
+
+        assert!(error.chain().contains("limit of 256 MiB"), "{error:?}");
     }
 
     #[tokio::test]

@@ -192,7 +192,9 @@ fn temp_file_with(text: &str) -> std::io::Result<File> {
 
 fn create_private_file(path: &Path) -> Result<File, Failure> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
-    file.map_err(|e| Failure::unwritable(path, &e))
+    file.map_err(|e| {
+        Failure::usage(format!("{} cannot be written: {e}; make it writable, or remove it", path.display()))
+    })
 }
 
 fn duplicate_log(file: &File) -> Result<File, Failure> {
