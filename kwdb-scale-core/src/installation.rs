@@ -160,10 +160,6 @@ pub struct InstallHost {
     pub deadline: Duration,
 }
 
-/// Tags the error of a copy that has verified new pieces. Such an attempt costs no retry.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Advanced;
-
 /// Up to [`CHUNK`] bytes of a program.
 #[derive(Clone, Copy)]
 pub(crate) struct Chunk<'a> {

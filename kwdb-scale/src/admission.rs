@@ -22,7 +22,7 @@ impl Admission {
         }
 
         let error = PortError::new(PortErrorKind::Denied, "this handle was closed; build a new one");
-        Err(Error::port("no operation can run", error.with_tag(ErrorReason::Closed)))
+        Err(Error::because(ErrorReason::Closed, "no operation can run", error))
     }
 
     /// Closes the handle, and waits for the calls that have already entered.

@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
-use kwdb_scale_core::ports::{FromStore, PortError, PortErrorKind};
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -66,6 +66,8 @@ pub enum Error {
         what: String,
         /// The error of the port.
         error: PortError,
+        /// Set if callers handle this error separately.
+        reason: Option<ErrorReason>,
     },
 }
 
@@ -176,10 +178,7 @@ impl Error {
     /// ```
     pub fn reason(&self) -> Option<ErrorReason> {
         match self {
-            Self::Port { error, .. } if error.tag::<FromStore>().is_some() && error.kind().is_transient() => {
-                Some(ErrorReason::StoreDown)
-            }
-            Self::Port { error, .. } => error.tag().copied(),
+            Self::Port { reason, .. } => *reason,
             _ => None,
         }
     }
@@ -239,7 +238,12 @@ impl Error {
     }
 
     pub(crate) fn port(what: impl Into<String>, error: PortError) -> Self {
-        Self::Port { what: what.into(), error }
+        let reason = error.is_store_outage().then_some(ErrorReason::StoreDown);
+        Self::Port { what: what.into(), error, reason }
+    }
+
+    pub(crate) fn because(reason: ErrorReason, what: impl Into<String>, error: PortError) -> Self {
+        Self::Port { what: what.into(), error, reason: Some(reason) }
     }
 
     pub(crate) fn refused(check: &str, message: &str, cure: &str, cures: Vec<Cure>) -> Self {
@@ -284,7 +288,7 @@ impl fmt::Display for Error {
                 settings.join(", ")
             ),
             Self::Ended(text) => f.write_str(text),
-            Self::Port { what, error } => write!(f, "{what}: {}", error.chain()),
+            Self::Port { what, error, .. } => write!(f, "{what}: {}", error.chain()),
         }
     }
 }

@@ -133,7 +133,7 @@ impl Cluster {
         }
 
         let error = PortError::new(PortErrorKind::Unreachable, "an operation has run since it was made");
-        Err(Error::port("the decision is outdated", error.with_tag(ErrorReason::Outdated)))
+        Err(Error::because(ErrorReason::Outdated, "the decision is outdated", error))
     }
 
     /// Updates the times in `history` from the local and the shared event log, which show better than a
@@ -158,5 +158,5 @@ fn journals_error(error: PortError) -> Error {
 pub(crate) fn damage_error(journal: &Damaged) -> Error {
     const CURE: &str = "check by hand what its operation has changed, then move the journal elsewhere";
     let error = PortError::new(PortErrorKind::Malformed, format!("{}; {CURE}", journal.why));
-    Error::port(format!("the journal {}", journal.id), error.with_tag(ErrorReason::JournalDamaged))
+    Error::because(ErrorReason::JournalDamaged, format!("the journal {}", journal.id), error)
 }

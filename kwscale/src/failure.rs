@@ -102,6 +102,7 @@ pub(crate) fn exit_of(kind: PortErrorKind) -> Exit {
         | Kind::Denied
         | Kind::NotInitialised
         | Kind::ShuttingDown
+        | Kind::TooManyClients
         | Kind::UnknownNode
         | Kind::SingleReplica
         | Kind::Upgrading

@@ -41,7 +41,7 @@ pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spaw
 pub use journal::{Journal, Journals};
 pub use lifecycle::{BegunWork, ClearData, NodeLifecycle, Readiness, StartNode, StartOutcome, StopNode};
 pub use lock::{LockGuard, OperationLock};
-pub use store::{FromStore, SharedStore, StoreDescription};
+pub use store::{SharedStore, StoreDescription};
 
 // Unit tests use this mock, and those of the packaged crate run without the feature.
 #[cfg(any(test, feature = "mock"))]

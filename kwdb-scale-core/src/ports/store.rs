@@ -83,12 +83,3 @@ pub struct StoreDescription {
     /// A weakness of its setup.
     pub warning: Option<String>,
 }
-
-/// The [tag](PortError::with_tag) on the errors of a shared store's journals and lock. The executor relies on
-/// the contract of [`SharedStore`] for these errors.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct FromStore {
-    /// Advice on how to repair the cluster while the store is down.
-    pub way_out: &'static str,
-}

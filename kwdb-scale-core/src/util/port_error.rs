@@ -1,6 +1,5 @@
 //! The error type shared by all ports.
 
-use std::any::Any;
 use std::error::Error;
 use std::fmt::{self, Display};
 use std::sync::Arc;
@@ -28,6 +27,8 @@ pub enum PortErrorKind {
     NotInitialised,
     /// The node is draining or shutting down.
     ShuttingDown,
+    /// The server has no free connection.
+    TooManyClients,
     /// The node id is not in the liveness table. Other ids of the same call may have been marked.
     UnknownNode,
     /// The cluster runs in single-replica mode, in which nodes cannot be decommissioned.
@@ -63,7 +64,14 @@ impl PortErrorKind {
 
     /// Returns `true` if a retry, later or elsewhere, may succeed.
     pub fn is_transient(self) -> bool {
-        matches!(self, Self::Unreachable | Self::Deadline | Self::ConnectionLost | Self::ShuttingDown)
+        matches!(
+            self,
+            Self::Unreachable
+                | Self::Deadline
+                | Self::ConnectionLost
+                | Self::ShuttingDown
+                | Self::TooManyClients
+        )
     }
 }
 
@@ -74,13 +82,14 @@ pub struct PortError {
     kind: PortErrorKind,
     message: String,
     source: Option<Arc<dyn Error + Send + Sync>>,
-    tag: Option<Arc<dyn Any + Send + Sync>>,
+    way_around_store: Option<&'static str>,
+    has_advanced: bool,
 }
 
 impl PortError {
     /// Creates an error. `message` is one line that gives the input, the reason and, if known, the remedy.
     pub fn new(kind: PortErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None, tag: None }
+        Self { kind, message: message.into(), source: None, way_around_store: None, has_advanced: false }
     }
 
     /// Sets the cause.
@@ -90,18 +99,34 @@ impl PortError {
         self
     }
 
-    /// Attaches a value that is not printed. For `kwdb-scale`, whose released error variants cannot gain a
-    /// field.
-    #[doc(hidden)]
+    /// Marks this as an error of the journals or the lock of a [shared store](crate::ports::SharedStore), on whose
+    /// contract the executor then relies. `way_around` says how to repair the cluster while the store is down.
     #[must_use]
-    pub fn with_tag(self, tag: impl Any + Send + Sync) -> Self {
-        Self { tag: Some(Arc::new(tag)), ..self }
+    pub fn of_store(self, way_around: &'static str) -> Self {
+        Self { way_around_store: Some(way_around), ..self }
     }
 
-    /// Returns the attached value if it is a `T`.
-    #[doc(hidden)]
-    pub fn tag<T: Any>(&self) -> Option<&T> {
-        self.tag.as_deref()?.downcast_ref()
+    /// Returns `true` for an error [of a shared store](Self::of_store).
+    pub fn is_of_store(&self) -> bool {
+        self.way_around_store.is_some()
+    }
+
+    /// Returns `true` if a shared store is down.
+    pub fn is_store_outage(&self) -> bool {
+        self.is_of_store() && self.kind.is_transient()
+    }
+
+    pub(crate) fn way_around_store(&self) -> Option<&'static str> {
+        self.way_around_store
+    }
+
+    /// Marks the error of a copy that has verified new pieces. Such an attempt costs no retry.
+    pub(crate) fn after_progress(self) -> Self {
+        Self { has_advanced: true, ..self }
+    }
+
+    pub(crate) fn has_advanced(&self) -> bool {
+        self.has_advanced
     }
 
     /// Returns the kind of this error.

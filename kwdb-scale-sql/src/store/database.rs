@@ -42,10 +42,6 @@ const CONFIGURE_SESSION: &str = "SET synchronous_commit = on; SET statement_time
 
 pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
-/// Tags the error of a server that has no free connection.
-#[derive(Clone, Copy, Debug)]
-struct ServerIsFull;
-
 /// Runs statements. Each call takes its own connection, so that a slow one delays no other.
 pub(super) struct Database {
     pub(super) address: Address,
@@ -153,7 +149,7 @@ impl Database {
         }
 
         let connection = match self.with_deadline(self.connect()).await? {
-            Err(error) if error.tag::<ServerIsFull>().is_some() && self.pool.holds_lock() => {
+            Err(error) if error.kind() == PortErrorKind::TooManyClients && self.pool.holds_lock() => {
                 timeout(DEADLINE, self.pool.take_when_returned()).await.map_err(|_| error)?
             }
             connected => connected?,
@@ -321,7 +317,7 @@ impl Database {
                  max_connections",
                 db.message()
             );
-            return self.error(PortErrorKind::ShuttingDown, text).with_tag(ServerIsFull);
+            return self.error(PortErrorKind::TooManyClients, text);
         }
 
         let class = db.code().code().get(..2).unwrap_or_default();

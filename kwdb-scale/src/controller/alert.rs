@@ -223,7 +223,7 @@ impl Alert {
     /// Returns the error of a repair that raises this alert in place of [`Failing`](Self::Failing).
     pub(super) fn into_error(self, reason: ErrorReason) -> Error {
         let error = PortError::new(PortErrorKind::Denied, "it needs a person");
-        Error::port("the repair has not begun", error.with_source(Cause(self)).with_tag(reason))
+        Error::because(reason, "the repair has not begun", error.with_source(Cause(self)))
     }
 
     /// Returns the alert for a failed `action`, or for a failure to read the facts if that is `None`. It is

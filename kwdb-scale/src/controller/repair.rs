@@ -177,8 +177,8 @@ pub(super) async fn fence(
     let observation = cluster.observe().await?;
     if deaths(&observation) != deaths(earlier) {
         let why = format!("{node} is back, or another node is down too");
-        let error = PortError::new(PortErrorKind::Unreachable, why).with_tag(ErrorReason::Outdated);
-        return Err(Error::port(what, error));
+        let error = PortError::new(PortErrorKind::Unreachable, why);
+        return Err(Error::because(ErrorReason::Outdated, what, error));
     }
     if let Some(objection) = machine::find_other_user(cluster, &observation, node, route).await {
         return Err(objection_error(host, objection, diagnose(&observation, node, None)));
@@ -193,8 +193,8 @@ pub(super) async fn fence(
             "too few members answer, or they do not agree that {node} alone is down; check the network between them, and \
              from the controller to each"
         );
-        let error = PortError::new(PortErrorKind::Unreachable, why).with_tag(ErrorReason::MembersDisagree);
-        return Err(Error::port(what, error));
+        let error = PortError::new(PortErrorKind::Unreachable, why);
+        return Err(Error::because(ErrorReason::MembersDisagree, what, error));
     }
 
     // This fails if the lock was lost during the checks above.

@@ -212,8 +212,12 @@ impl Controller {
             let needs_person = stopped.warnings().iter().any(is_of_rows);
             let kind = if needs_person { PortErrorKind::Denied } else { PortErrorKind::Unreachable };
 
-            let error = PortError::new(kind, stopped.to_string()).with_tag(ErrorReason::OperationRefused);
-            return Err(Error::port(format!("operation {}", stopped.id()), error));
+            let error = PortError::new(kind, stopped.to_string());
+            return Err(Error::because(
+                ErrorReason::OperationRefused,
+                format!("operation {}", stopped.id()),
+                error,
+            ));
         }
 
         self.memory.forget_failure(Some(action));

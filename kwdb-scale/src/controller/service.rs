@@ -17,7 +17,7 @@ pub(super) const FENCE_DEADLINE: Duration = Duration::from_secs(300);
 pub(super) async fn ask_desired(platform: &dyn Platform, overview: &Overview) -> Result<Desired, Error> {
     let answer = call(PLATFORM_DEADLINE, async { platform.desired(overview).await }).await;
     answer.map_err(|error| {
-        Error::port("the desired members are unknown", error.with_tag(ErrorReason::PlatformFailed))
+        Error::because(ErrorReason::PlatformFailed, "the desired members are unknown", error)
     })
 }
 
@@ -33,13 +33,13 @@ pub(super) async fn must_not_be_in_maintenance(
     }
 
     let error = PortError::new(PortErrorKind::Unreachable, "its maintenance has just begun");
-    Err(Error::port(format!("{host} is not fenced"), error.with_tag(ErrorReason::Outdated)))
+    Err(Error::because(ErrorReason::Outdated, format!("{host} is not fenced"), error))
 }
 
 pub(super) async fn switch_off(fence: &dyn Fence, host: &HostName) -> Result<(), Error> {
     let answer = call(FENCE_DEADLINE, async { fence.fence(host).await }).await;
     answer.map_err(|error| {
-        Error::port(format!("the fence of {host} has failed"), error.with_tag(ErrorReason::FenceFailed))
+        Error::because(ErrorReason::FenceFailed, format!("the fence of {host} has failed"), error)
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kwdb_scale_core::ports::{FromStore, Journals, PortError, PortErrorKind};
+use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 
 use super::{Damaged, Entry, History, Past};
 use crate::progress::Snapshot;
@@ -126,7 +126,7 @@ impl History {
 
 /// Returns `true` if a read failed because of the journal itself, and not of the place that holds it.
 fn is_damage(error: &PortError) -> bool {
-    if error.tag::<FromStore>().is_some() {
+    if error.is_of_store() {
         return matches!(error.kind(), PortErrorKind::Malformed | PortErrorKind::Unsupported);
     }
     !error.kind().is_transient()

@@ -26,9 +26,10 @@ pub(super) const POLL: Duration = Duration::from_millis(200);
 const STORE_POLL: Duration = Duration::from_millis(500);
 
 pub(super) fn cannot_pause(why: impl Into<String>) -> Error {
-    Error::port(
+    Error::because(
+        ErrorReason::CannotPause,
         "the operation cannot be paused",
-        PortError::new(PortErrorKind::Denied, why).with_tag(ErrorReason::CannotPause),
+        PortError::new(PortErrorKind::Denied, why),
     )
 }
 

@@ -275,8 +275,8 @@ impl Cluster {
 
         let why =
             "it was paused, stopped or undone after it was listed; list the unfinished operations again";
-        let error = PortError::new(PortErrorKind::Denied, why).with_tag(ErrorReason::Outdated);
-        Err(Error::port(format!("operation {} is not resumed", listed.id()), error))
+        let error = PortError::new(PortErrorKind::Denied, why);
+        Err(Error::because(ErrorReason::Outdated, format!("operation {} is not resumed", listed.id()), error))
     }
 
     /// Fails if an undo of `past` would revert changes of a newer operation, or if those are unknown.
@@ -340,8 +340,8 @@ impl Cluster {
 }
 
 fn cannot_undo(past: &Past, reason: ErrorReason, why: String) -> Error {
-    let error = PortError::new(PortErrorKind::Denied, why).with_tag(reason);
-    Error::port(format!("operation {} is not undone", past.id()), error)
+    let error = PortError::new(PortErrorKind::Denied, why);
+    Error::because(reason, format!("operation {} is not undone", past.id()), error)
 }
 
 /// Returns the remaining members that the observation shows, or else those that the journal has.

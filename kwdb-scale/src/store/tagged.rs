@@ -1,4 +1,4 @@
-//! Tags the errors of a shared store, so that the executor can tell them from those of a caller's own ports.
+//! Marks the errors of a shared store, so that the executor can tell them from those of a caller's own ports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::JournalRecord;
-use kwdb_scale_core::ports::{FromStore, Journal, LockGuard, PortError};
+use kwdb_scale_core::ports::{Journal, LockGuard, PortError};
 
 const WAY_OUT: &str = "until the store is back, you can only remove dead nodes and recommission, with a local \
                        journal directory (--journal DIR, or ClusterBuilder::journals_in)";
@@ -20,7 +20,7 @@ pub(super) fn with_way_out(error: PortError) -> PortError {
 }
 
 pub(crate) fn tag_store_error(error: PortError) -> PortError {
-    error.with_tag(FromStore { way_out: WAY_OUT })
+    error.of_store(WAY_OUT)
 }
 
 /// A journal or a lock of a shared store.

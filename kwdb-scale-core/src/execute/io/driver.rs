@@ -24,7 +24,6 @@ use super::watch::{recommission_through_any, unless_emergency};
 use crate::execute::event::{Look, Order, Progress};
 use crate::execute::machine::{CompareOrder, Extension, Input, Machine, Output, Sleep};
 use crate::execute::moves::requests::Running;
-use crate::installation::Advanced;
 use crate::journal::{Act, ActResult, End};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
 use crate::topology::NodeId;
@@ -331,7 +330,7 @@ impl Driver {
         let (result, unanswered) = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
         let outcome = match result {
             Ok(result) => Input::Acted(result),
-            Err(error) if error.tag::<Advanced>().is_some() => Input::Advanced(error),
+            Err(error) if error.has_advanced() => Input::Advanced(error),
             Err(error) => Input::Acted(ActResult::Failed { kind: error.kind(), message: error.chain() }),
         };
 

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::io::JournalState;
 use crate::execute::state::{Stage, State};
 use crate::journal::{Act, StopReason, Stopped};
-use crate::ports::{FromStore, PortError, PortErrorKind};
+use crate::ports::{PortError, PortErrorKind};
 use crate::util::time::later;
 
 /// Time for which an operation waits for an expired lease to be renewed.
@@ -74,11 +74,11 @@ impl Failure {
 
     /// Returns `true` if a shared store says that another process has taken the lock.
     pub(super) fn is_takeover(&self) -> bool {
-        self.error.tag::<FromStore>().is_some() && self.error.kind() == PortErrorKind::Denied
+        self.error.is_of_store() && self.error.kind() == PortErrorKind::Denied
     }
 
     pub(super) fn is_store_outage(&self) -> bool {
-        is_store_outage(&self.error)
+        self.error.is_store_outage()
     }
 
     pub(super) fn describe(&self) -> String {
@@ -106,14 +106,10 @@ impl Failure {
     fn advise(&self, first: &str) -> Vec<String> {
         let mut next = vec![first.to_owned()];
         if self.is_store_outage() {
-            next.extend(self.error.tag::<FromStore>().map(|store| store.way_out.to_owned()));
+            next.extend(self.error.way_around_store().map(str::to_owned));
         }
         next
     }
-}
-
-fn is_store_outage(error: &PortError) -> bool {
-    error.tag::<FromStore>().is_some() && error.kind().is_transient()
 }
 
 /// The state of the journal and of the lease, as the driver last reported them.
@@ -155,7 +151,7 @@ impl Permit {
 
     /// Returns `true` if an append has failed, and the journal is one that allows repeating it.
     pub(super) fn may_repeat_append(&self) -> bool {
-        matches!(&self.journal, JournalState::Failed(error) if is_store_outage(error))
+        matches!(&self.journal, JournalState::Failed(error) if error.is_store_outage())
     }
 
     pub(super) fn check_journal(&self, urgency: Urgency) -> Result<(), Failure> {

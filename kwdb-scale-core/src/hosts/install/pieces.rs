@@ -12,7 +12,6 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::try_join;
 
 use super::remote::Remote;
-use crate::installation::Advanced;
 use crate::ports::{Command, HostTransport, PortError, PortErrorKind};
 
 const SCRIPT: &str = include_str!("pieces.sh");
@@ -74,7 +73,7 @@ impl<H: HostTransport + ?Sized> Copier<'_, H> {
             && missing.len() < missing_before
         {
             let text = format!("{} MiB of this part are left: {}", missing.len(), error.chain());
-            return Err(PortError::new(error.kind(), text).with_tag(Advanced));
+            return Err(PortError::new(error.kind(), text).after_progress());
         }
         Err(error)
     }
@@ -239,9 +238,9 @@ mod tests {
                 copier.copy(&[Piece { path, bytes: 0..content.len() as u64 }]).now_or_never().unwrap()
             };
 
-            assert!(attempt(1).unwrap_err().tag::<Advanced>().is_some());
+            assert!(attempt(1).unwrap_err().has_advanced());
             let fruitless = attempt(0).unwrap_err();
-            assert!(fruitless.kind().is_transient() && fruitless.tag::<Advanced>().is_none());
+            assert!(fruitless.kind().is_transient() && !fruitless.has_advanced());
             attempt(1).unwrap();
             assert!(fs::read(partial).unwrap() == content);
         }

@@ -90,7 +90,7 @@ impl Cluster {
                 Err(error @ Error::Unreadable(_)) if self.configured_hooks().contains(&Hook::Joined) => {
                     let what = "the nodes are recommissioned, but the joined hook has not run, so do its work by hand";
                     let error = PortError::new(PortErrorKind::Unreachable, error.to_string());
-                    Err(Error::port(what, error.with_tag(ErrorReason::HookFailed)))
+                    Err(Error::because(ErrorReason::HookFailed, what, error))
                 }
                 Err(error) => Err(error),
             }
@@ -195,7 +195,7 @@ impl Cluster {
         }
         let what = "the nodes are recommissioned, but the joined hook failed, so do its work by hand";
         let error = PortError::new(PortErrorKind::CommandFailed, failed.join("; "));
-        Err(Error::port(what, error.with_tag(ErrorReason::HookFailed)))
+        Err(Error::because(ErrorReason::HookFailed, what, error))
     }
 }
 

@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::execute::machine::{Extension, JournalState};
 use crate::journal::{Act, Record};
 use crate::plan::Plan;
-use crate::ports::{FromStore, PortError, PortErrorKind};
+use crate::ports::{PortError, PortErrorKind};
 
 /// A trouble that passes lasts this long, which is less than `stall_after`.
 const A_WHILE: SignedDuration = SignedDuration::from_secs(40);
@@ -146,6 +146,6 @@ impl Store {
 
     fn error(&self, kind: PortErrorKind) -> PortError {
         let error = PortError::new(kind, "the store has failed");
-        if self.is_shared { error.with_tag(FromStore { way_out: "wait" }) } else { error }
+        if self.is_shared { error.of_store("wait") } else { error }
     }
 }
