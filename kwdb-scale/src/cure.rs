@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::assess::{Assessment, Finding, Remedy, Retry, Severity, assess_with};
-use kwdb_scale_core::details::Details;
+use kwdb_scale_core::assess::{Finding, Remedy, Retry, Severity};
 use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{NodeRef, Redistribution, Request};
 use kwdb_scale_core::topology::{HostName, NodeId};
 use serde::Serialize;
@@ -49,43 +47,14 @@ impl Cure {
     /// The cure while another operation is running.
     pub(crate) const WAIT_FOR_RUNNING: Self = Self::Wait(Duration::from_secs(60));
 
-    /// Returns the cures for a finding alone. Cures are made from the remedies in an `Assessment`, so this
-    /// runs the checks again, and takes the remedies of the matching finding.
-    pub(crate) fn of_unassessed(
-        finding: &Finding,
-        observation: &Observation,
-        request: &Request,
-    ) -> Vec<Self> {
-        let assessment = assess_with(observation, &Details::default(), request, &Policy::default());
-        let same = assessment
-            .findings
-            .iter()
-            .find(|found| found.check == finding.check && found.retry == finding.retry);
-        Self::of_remedies(same.map_or(&[], |same| assessment.remedies(same)), finding, observation, request)
-    }
-
-    /// Returns the cures for a finding of `assessment`. A refusal has at least one; a warning may have none.
-    pub fn of_assessed(
-        assessment: &Assessment,
-        finding: &Finding,
-        observation: &Observation,
-        request: &Request,
-    ) -> Vec<Self> {
-        Self::of_remedies(assessment.remedies(finding), finding, observation, request)
-    }
-
-    /// Turns a check's advice, `remedies`, into the cures for `finding`. If the finding passes by itself, the
-    /// cure is to wait. A refusal without a direct cure gets a text for a person. `RemoveDeadInstead` comes
-    /// last in any case: if a repair's new host is unfit, the dead nodes can be removed without it.
-    fn of_remedies(
-        remedies: &[Remedy],
-        finding: &Finding,
-        observation: &Observation,
-        request: &Request,
-    ) -> Vec<Self> {
+    /// Returns the cures for a finding about `request`. A refusal has at least one; a warning may have none.
+    ///
+    /// If the finding passes by itself, the cure is to wait. A refusal without a direct cure gets a text for a person.
+    /// The removal of dead nodes without a repair's unfit host comes last in any case.
+    pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
         let as_cure = |remedy: &Remedy| Self::of_remedy(remedy, observation, request);
         let (workarounds, direct): (Vec<&Remedy>, Vec<&Remedy>) =
-            remedies.iter().partition(|remedy| matches!(remedy, Remedy::RemoveDeadInstead(_)));
+            finding.remedies.iter().partition(|remedy| matches!(remedy, Remedy::RemoveDeadInstead(_)));
 
         let mut cures: Vec<Self> = match finding.retry {
             Some(Retry::After(wait)) => {

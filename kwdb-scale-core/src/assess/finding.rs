@@ -5,6 +5,7 @@ use std::fmt;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
+use super::Remedy;
 use super::checks::{NO_ANSWER, is_health};
 
 /// The fact named in [`Retry::WhenFactChanges`] if the only cause of a refusal is that members are down.
@@ -66,6 +67,9 @@ pub struct Finding {
     /// [`Plan::time_to_compare_rows`](crate::plan::Plan::time_to_compare_rows) reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
+    /// The actions that resolve it. Empty if only a person can. They are not serialized, so a plan's findings have none.
+    #[serde(skip)]
+    pub remedies: Vec<Remedy>,
 }
 
 impl Finding {
@@ -78,6 +82,7 @@ impl Finding {
             evidence: Vec::new(),
             cure: None,
             retry: None,
+            remedies: Vec::new(),
         }
     }
 

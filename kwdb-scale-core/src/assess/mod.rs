@@ -141,8 +141,6 @@ pub struct Assessment {
     /// refuses it. It is not serialized.
     #[serde(skip)]
     pub rows: Option<Comparison>,
-    #[serde(skip)]
-    remedies: Vec<(Finding, Vec<Remedy>)>,
     /// The value for `kv.queue.process.guaranteed_time_budget` that keeps the requested rate from shortening
     /// the timeouts of copies.
     #[serde(skip)]
@@ -150,16 +148,6 @@ pub struct Assessment {
 }
 
 impl Assessment {
-    /// Returns the remedies for one of the findings. Empty if only a person can resolve it.
-    ///
-    /// Remedies are not serialized.
-    pub fn remedies(&self, finding: &Finding) -> &[Remedy] {
-        self.remedies
-            .iter()
-            .find(|(found, _)| found.check == finding.check && found.message == finding.message)
-            .map_or(&[], |(_, remedies)| remedies)
-    }
-
     /// Returns `true` if any check refuses the change.
     pub fn refused(&self) -> bool {
         self.refusals().next().is_some()
@@ -213,7 +201,7 @@ pub(crate) fn run_checks(
         // replaces.
         When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
         When::Copy => (Change::as_named(&request.operation), Vec::new()),
-        _ => resolve::resolve_with_remedies(obs, details, request),
+        _ => resolve::resolve_with_details(obs, details, request),
     };
     // A plan keeps its order, even if an earlier release has made it.
     if when == When::Plan && request.operation.is_one_by_one() {
@@ -223,42 +211,40 @@ pub(crate) fn run_checks(
     let due = catalogue().iter().filter(|check| check.runs(when));
     // Findings about the request itself, such as an unknown host, carry the name of a check too. Drop them if
     // that check is not due.
-    all.retain(|(finding, _)| due.clone().any(|check| check.name == finding.check));
+    all.retain(|finding| due.clone().any(|check| check.name == finding.check));
 
     let mut context = Context::new(obs, details, request, policy, &change);
     context.mismatches = mismatches;
-    let is_resolved = all.iter().all(|(finding, _)| finding.severity != Severity::Refuse);
+    let is_resolved = all.iter().all(|finding| finding.severity != Severity::Refuse);
     let mut of_rounds = RoundFindings::of(when, &context);
-    for (finding, mut remedies) in due.flat_map(|check| of_rounds.add_to(check, run_check(check, &context))) {
+    for mut finding in due.flat_map(|check| of_rounds.add_to(check, run_check(check, &context))) {
         // Without a mistyped host, the checks see another change than the caller wants. And a single-replica
         // cluster refuses every replacement.
         if !is_resolved || context.single_replica() {
-            remedies.retain(|remedy| !remedy.rewrites_request());
+            finding.remedies.retain(|remedy| !remedy.rewrites_request());
         }
-        all.push((finding, remedies));
+        all.push(finding);
     }
 
     if matches!(when, When::Plan | When::Start) {
         offer_repair_without_hosts(when, &context, &mut all);
     }
 
-    let mut findings: Vec<Finding> = all.iter().map(|(finding, _)| finding.clone()).collect();
     // The most severe come first, and among refusals the permanent ones.
-    findings.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
-    all.retain(|(_, remedies)| !remedies.is_empty());
+    all.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
 
     let time_budget = checks::time_budget(&context);
     let rows = context.comparison().cloned();
-    Assessment { change, findings, rows, remedies: all, time_budget }
+    Assessment { change, findings: all, rows, time_budget }
 }
 
 /// If the replacement of gone nodes is refused, but merely removing them would pass the checks, adds that as
 /// a second cure to each refusal in `all`.
-fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [(Finding, Vec<Remedy>)]) {
+fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [Finding]) {
     let is_refusal = |finding: &Finding| finding.severity == Severity::Refuse;
     let has_hosts = !cx.request.operation.joining().is_empty();
     let replaces_gone_nodes = cx.is_repair() && has_hosts && !cx.leaving.is_empty();
-    if !replaces_gone_nodes || !all.iter().any(|(finding, _)| is_refusal(finding)) {
+    if !replaces_gone_nodes || !all.iter().any(is_refusal) {
         return;
     }
 
@@ -272,22 +258,22 @@ fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [(Finding,
 
     let other =
         format!("to repair now, scale {} in with --gone, and add a host later", format_node_ids(dead));
-    for (finding, remedies) in all.iter_mut().filter(|(finding, _)| is_refusal(finding)) {
+    for finding in all.iter_mut().filter(|finding| is_refusal(finding)) {
         let cure = match &finding.cure {
             Some(cure) => format!("{cure}; or, {other}"),
             None => other.clone(),
         };
         finding.cure = Some(cure);
-        remedies.push(Remedy::RemoveDeadInstead(dead.clone()));
+        finding.remedies.push(Remedy::RemoveDeadInstead(dead.clone()));
     }
 }
 
 /// Runs one check. If it fails only because members are down, the cure is to start them.
-fn run_check(check: &Check, cx: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
+fn run_check(check: &Check, cx: &Context<'_>) -> Vec<Finding> {
     let mut found = check.run(cx);
     if !found.is_empty() && passes_once_dead_members_return(check, cx) {
-        for (finding, remedies) in &mut found {
-            remedies.clear();
+        for finding in &mut found {
+            finding.remedies.clear();
             finding.cure = Some("bring back the members that are down".to_owned());
             finding.retry = Some(Retry::WhenFactChanges(finding::MEMBERS_DOWN.to_owned()));
         }

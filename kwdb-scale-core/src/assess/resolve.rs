@@ -25,9 +25,7 @@ pub(super) const ALREADY: &str = "already-so";
 /// The findings belong to the checks `targets-known` and `hosts-known` (refusals) and `already-so`
 /// (information). If there is a refusal, the change must not be carried out.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
-    let (change, findings) =
-        resolve_with_remedies(obs, &Details::default(), &as_repair_if_needed(request, obs));
-    (change, findings.into_iter().map(|(finding, _)| finding).collect())
+    resolve_with_details(obs, &Details::default(), &as_repair_if_needed(request, obs))
 }
 
 /// Returns the request that is planned for an observation.
@@ -41,7 +39,7 @@ pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
 ///   [batch](crate::request::Options::batch). If as many hosts join too, it goes [one by one](Goal::one_by_one).
 pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, Request> {
     let request = as_repair_if_needed(request, obs);
-    let (change, _) = resolve_with_remedies(obs, &Details::default(), &request);
+    let (change, _) = resolve_with_details(obs, &Details::default(), &request);
     in_batches(obs, &request, &change).map_or(request, Cow::Owned)
 }
 
@@ -69,12 +67,12 @@ pub(super) fn as_repair_if_needed<'a>(request: &'a Request, obs: &Observation) -
 }
 
 /// Turns a request into the hosts to add and the nodes to remove. Also returns what is wrong with the request
-/// or is done already, with the remedies.
-pub(super) fn resolve_with_remedies(
+/// or is done already.
+pub(super) fn resolve_with_details(
     obs: &Observation,
     details: &Details,
     request: &Request,
-) -> (Change, Vec<(Finding, Vec<Remedy>)>) {
+) -> (Change, Vec<Finding>) {
     let mut resolver = Resolver {
         obs,
         details,
@@ -141,7 +139,7 @@ struct Resolver<'a> {
     has_hooks: bool,
     /// Dead nodes whose addresses new hosts may reuse.
     gone: Vec<NodeId>,
-    findings: Vec<(Finding, Vec<Remedy>)>,
+    findings: Vec<Finding>,
 }
 
 /// The treatment of a named host that belongs to a member that is down.
@@ -164,17 +162,17 @@ impl<'a> Resolver<'a> {
     fn refuse(&mut self, check: &str, message: String, cure: Option<String>, retry: Retry) {
         let mut finding = Finding::new(check, Severity::Refuse, message).retry(retry);
         finding.cure = cure;
-        self.findings.push((finding, Vec::new()));
+        self.findings.push(finding);
     }
 
     fn suggest(&mut self, remedies: Vec<Remedy>) {
-        if let Some((_, last)) = self.findings.last_mut() {
-            *last = remedies;
+        if let Some(last) = self.findings.last_mut() {
+            last.remedies = remedies;
         }
     }
 
     fn report_already_done(&mut self, message: String) {
-        self.findings.push((Finding::new(ALREADY, Severity::Info, message), Vec::new()));
+        self.findings.push(Finding::new(ALREADY, Severity::Info, message));
     }
 
     /// Returns the configured address of a host. Records a refusal if it has none, or shares it.
@@ -467,7 +465,7 @@ impl<'a> Resolver<'a> {
     fn change_to_reach(&mut self, members: &[HostName]) -> Change {
         let add = self.hosts_to_add(members, DeadMember::Accept);
         // A member list is expected to name existing members, so do not report them.
-        self.findings.retain(|(f, _)| f.check != ALREADY);
+        self.findings.retain(|finding| finding.check != ALREADY);
 
         let wanted: BTreeSet<&Address> =
             members.iter().filter_map(|h| self.inventory.hosts.get(h)).map(|h| &h.address).collect();

@@ -103,6 +103,11 @@ pub fn plan_assessed(
         }
     };
 
+    // A plan equals its stored form, which has no remedies.
+    for finding in &mut findings {
+        finding.remedies.clear();
+    }
+
     // The id covers the findings too.
     plan.findings = findings;
     plan.id = plan.content_id().map_err(|e| {

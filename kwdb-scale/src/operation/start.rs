@@ -278,8 +278,7 @@ impl Cluster {
         findings.extend(self.compare_configuration(&observation, Some(request)).await);
         self.escalate_warnings(&mut findings);
         if findings.iter().any(|f| f.severity == Severity::Refuse) {
-            let refusal =
-                Refusal::new(findings, |finding| Cure::of_unassessed(finding, &observation, request));
+            let refusal = Refusal::new(findings, |finding| Cure::of(finding, &observation, request));
             return Err(Error::Refused(refusal));
         }
         Ok(())

@@ -265,7 +265,7 @@ impl Cluster {
         match plan_assessed(observation, assessment.clone(), request, self.policy()) {
             Ok(plan) => validate_plan(&plan, Some(observation)).map(|()| Plan(plan)),
             Err(refusal) => {
-                let cures = |finding: &Finding| Cure::of_assessed(assessment, finding, observation, request);
+                let cures = |finding: &Finding| Cure::of(finding, observation, request);
                 let refusal = Refusal::new(refusal.findings, cures);
                 Err(self.refusal_error(refusal, observation, request).await)
             }

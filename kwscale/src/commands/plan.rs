@@ -125,8 +125,7 @@ async fn make_plan(
         forecast.extend(describe_displaced_operations(&review));
         // With `-o`, reserve lines for the `apply` command that is printed below the plan.
         let reserved_lines = if options.output.is_some() { 4 } else { 2 };
-        let shown =
-            CorePlan { findings: with_options(&plan.findings, &review.assessment), ..CorePlan::clone(plan) };
+        let shown = CorePlan { findings: with_options(&review.assessment.findings), ..CorePlan::clone(plan) };
         print_plan(ui, &shown, &cluster_name(Some(cluster.label())), &forecast, reserved_lines);
     }
 
@@ -388,8 +387,7 @@ async fn suggest_commands(
 /// there.
 fn suggest_host_tables(ui: &Ui, review: &Review) {
     let Review { request, assessment, .. } = review;
-    let asks_for_table =
-        |finding| assessment.remedies(finding).contains(&Remedy::Choose(Choice::DescribeHost));
+    let asks_for_table = |finding: &Finding| finding.remedies.contains(&Remedy::Choose(Choice::DescribeHost));
     if !assessment.refusals().any(asks_for_table) {
         return;
     }
@@ -430,7 +428,7 @@ fn print_findings(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), F
     // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
     let names = if ui.stdout_size().is_some() { names } else { Names::default() };
     let forecast = &forecast.map(forecast_lines).unwrap_or_default();
-    let findings = &with_options(findings, assessment);
+    let findings = &with_options(findings);
     let room = ui.size_to_fit();
     let checked = Checked {
         title: &title,

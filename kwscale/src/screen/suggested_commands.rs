@@ -104,7 +104,7 @@ fn collect_cures(
             continue;
         }
 
-        for cure in Cure::of_assessed(assessment, finding, observation, request) {
+        for cure in Cure::of(finding, observation, request) {
             match cure {
                 Cure::Plan(change) | Cure::PlanIfGone(change) if !changes.contains(&change) => {
                     changes.push(change);
@@ -113,7 +113,7 @@ fn collect_cures(
                 _ => {}
             }
         }
-        for remedy in assessment.remedies(finding) {
+        for remedy in &finding.remedies {
             if let Remedy::InspectHost(host) = remedy {
                 subcommands.push(format!("hosts {}", quote(host.as_str())));
             }
@@ -177,8 +177,7 @@ async fn acceptable_plan_arguments(
 ///
 /// An option that was given is never changed, and old data is never deleted unasked.
 fn with_required_options(before: Options, assessment: &Assessment) -> Option<Options> {
-    let asks =
-        |choice| assessment.refusals().any(|f| assessment.remedies(f).contains(&Remedy::Choose(choice)));
+    let asks = |choice| assessment.refusals().any(|f| f.remedies.contains(&Remedy::Choose(choice)));
 
     let mut options = before;
     if options.old_data == OldData::Refuse && asks(Choice::MoveOldData) {
@@ -205,7 +204,7 @@ fn with_required_options(before: Options, assessment: &Assessment) -> Option<Opt
 /// Returns `true` if a change removes the one node that has short replicas, and is refused for its joins.
 fn replaces_short_node(assessment: &Assessment) -> bool {
     let [node] = *assessment.change.remove else { return false };
-    assessment.refusals().any(|refusal| assessment.remedies(refusal).contains(&Remedy::ReplaceShort(node)))
+    assessment.refusals().any(|refusal| refusal.remedies.contains(&Remedy::ReplaceShort(node)))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The options of `kwscale` for the choices that findings suggest.
 
-use kwdb_scale_core::assess::{Assessment, Choice, Finding, Remedy};
+use kwdb_scale_core::assess::{Choice, Finding, Remedy};
 
 /// Returns the command-line option, or the key of `cluster.toml`, by which a user does what a cure proposes.
 fn option_for(choice: Choice) -> Option<&'static str> {
@@ -20,10 +20,10 @@ fn option_for(choice: Choice) -> Option<&'static str> {
 
 /// Returns the findings, with the matching command-line option or configuration key after each cure. For
 /// example, a cure that says to move old data aside gets ` (--wipe-old-data)`.
-pub(crate) fn with_options(findings: &[Finding], assessment: &Assessment) -> Vec<Finding> {
+pub(crate) fn with_options(findings: &[Finding]) -> Vec<Finding> {
     let mut findings = findings.to_vec();
     for finding in &mut findings {
-        let options = assessment.remedies(finding).iter().filter_map(|remedy| match remedy {
+        let options = finding.remedies.iter().filter_map(|remedy| match remedy {
             Remedy::Choose(choice) => option_for(*choice),
             _ => None,
         });

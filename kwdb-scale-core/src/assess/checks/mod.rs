@@ -228,7 +228,7 @@ impl Check {
         }
     }
 
-    pub(crate) fn run(&self, context: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
+    pub(crate) fn run(&self, context: &Context<'_>) -> Vec<Finding> {
         let Some(severity) = self.severity_in(context) else { return Vec::new() };
 
         let mut findings = Vec::new();
@@ -244,8 +244,8 @@ impl Check {
 
             let severity = severity.min(at_most);
             let retry = if severity == Severity::Refuse { Some(retry) } else { lasts.map(Retry::After) };
-            let finding = Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry };
-            findings.push((finding, remedies));
+            let check = self.name.to_owned();
+            findings.push(Finding { check, severity, message, evidence, cure, retry, remedies });
         }
         findings
     }

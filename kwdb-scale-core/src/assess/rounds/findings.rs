@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 
 use super::projection::Projection;
 use super::{Round, rounds};
-use crate::assess::{Change, Check, Context, Finding, Remedy, Severity, When, catalogue};
+use crate::assess::{Change, Check, Context, Finding, Severity, When, catalogue};
 use crate::request::{Goal, NodeRef, Request};
 
 const ONLY_BETWEEN: &str = "this was found only for a round, and not for the change as a whole";
-
-type Found = (Finding, Vec<Remedy>);
 
 #[derive(Default)]
 pub(in crate::assess) struct RoundFindings {
@@ -21,7 +19,7 @@ pub(in crate::assess) struct RoundFindings {
 
 /// A finding that one or more rounds get in the same words.
 struct Repeated {
-    found: Found,
+    found: Finding,
     rounds: Vec<usize>,
 }
 
@@ -55,9 +53,9 @@ impl RoundFindings {
         findings
     }
 
-    fn record(&mut self, check: &Check, round: usize, all: Vec<Found>) {
+    fn record(&mut self, check: &Check, round: usize, all: Vec<Finding>) {
         for found in all {
-            let key = (found.0.severity, found.0.message.clone());
+            let key = (found.severity, found.message.clone());
             let of_check = self.by_check.entry(check.name).or_default();
             of_check.entry(key).or_insert(Repeated { found, rounds: Vec::new() }).rounds.push(round);
         }
@@ -65,17 +63,16 @@ impl RoundFindings {
 
     /// Adds what the rounds have found to the findings of `check` for the `whole` change. Of two that are equal, the
     /// one that names its round stays.
-    pub(in crate::assess) fn add_to(&mut self, check: &Check, mut whole: Vec<Found>) -> Vec<Found> {
+    pub(in crate::assess) fn add_to(&mut self, check: &Check, mut whole: Vec<Finding>) -> Vec<Finding> {
         let Some(of_rounds) = self.by_check.remove(check.name) else { return whole };
         let passes_at_the_end = whole.is_empty();
-        whole.retain(|(finding, _)| !of_rounds.contains_key(&(finding.severity, finding.message.clone())));
+        whole.retain(|finding| !of_rounds.contains_key(&(finding.severity, finding.message.clone())));
 
         let mut repeated = Vec::from_iter(of_rounds.into_values());
-        repeated
-            .sort_by_key(|repeated| (Reverse(repeated.found.0.severity), repeated.rounds.first().copied()));
+        repeated.sort_by_key(|repeated| (Reverse(repeated.found.severity), repeated.rounds.first().copied()));
         let unlisted = repeated.split_off(self.most_listed.min(repeated.len()));
 
-        for Repeated { found: (mut finding, remedies), rounds } in repeated {
+        for Repeated { found: mut finding, rounds } in repeated {
             if self.rounds > 1 {
                 finding.message =
                     format!("in {} of {}: {}", name_rounds(&rounds), self.rounds, finding.message);
@@ -83,11 +80,11 @@ impl RoundFindings {
             if passes_at_the_end && self.rounds > 1 && finding.severity > Severity::Info {
                 finding.evidence.push(ONLY_BETWEEN.to_owned());
             }
-            whole.push((finding, remedies));
+            whole.push(finding);
         }
 
         if !unlisted.is_empty()
-            && let Some((last, _)) = whole.last_mut()
+            && let Some(last) = whole.last_mut()
         {
             let mut rounds = Vec::from_iter(unlisted.into_iter().flat_map(|repeated| repeated.rounds));
             rounds.sort_unstable();
