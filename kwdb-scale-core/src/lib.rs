@@ -145,6 +145,7 @@ pub mod shrinking;
 pub mod sighting;
 pub mod start_command;
 pub mod statement;
+pub mod stored;
 #[cfg(test)]
 mod testing;
 pub mod topology;

@@ -5,9 +5,10 @@ use std::num::NonZeroU32;
 
 use kwdb_scale_core::assess::Risk;
 use kwdb_scale_core::request::{
-    Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
+    Certificates, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, Request,
     ShortReplicas, Streams,
 };
+use kwdb_scale_core::stored::StoredChange;
 use kwdb_scale_core::topology::HostName;
 use serde::{Deserialize, Serialize};
 
@@ -25,10 +26,10 @@ use crate::spec::SpecError;
 /// # let _ = grow;
 /// ```
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(from = "StoredChange", into = "StoredChange")]
 #[must_use]
 pub struct Change {
     pub(crate) goal: Goal,
-    #[serde(default)]
     pub(crate) options: Options,
 }
 
@@ -68,7 +69,7 @@ impl Change {
     /// the plan adds the missing hosts and removes only those nodes; plan again afterwards to remove live
     /// ones. Has no effect on [`add`](Self::add).
     pub fn gone(mut self) -> Self {
-        let goal = match self.goal.base().clone() {
+        self.goal = match self.goal {
             Goal::ScaleIn { nodes } => Goal::ScaleInGone { nodes },
             Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
                 Goal::ReplaceGone { nodes, hosts }
@@ -76,10 +77,8 @@ impl Change {
             other => other,
         };
 
-        let mut options = self.goal.extra_options();
-        options.unlisted_gone = true;
-        self.goal = goal.with(options);
-        self
+        self.options.unlisted_gone = true;
+        self.without_inapplicable_options()
     }
 
     /// Adopts the mark of nodes that are already being decommissioned, and finishes their removal. Applies
@@ -87,10 +86,9 @@ impl Change {
     ///
     /// With this the caller confirms that no other run is still working on these nodes: the lock cannot see
     /// other machines. An undo leaves the adopted mark in place.
-    pub fn take_over(self) -> Self {
-        let mut options = self.goal.extra_options();
-        options.take_over = true;
-        self.extra_options(options)
+    pub fn take_over(mut self) -> Self {
+        self.options.take_over = true;
+        self.without_inapplicable_options()
     }
 
     /// Alternates between adding a node and removing one, so that one spare machine is enough to replace all
@@ -119,20 +117,20 @@ impl Change {
     ///
     /// ```
     /// let grow = kwdb_scale::Change::add(["n5"]).accept("streams");
-    /// assert!(grow.goal().accepts("streams"));
+    /// assert!(grow.chosen_options().accepted.contains("streams"));
     /// ```
     pub fn accept(mut self, check: impl Into<String>) -> Self {
-        self.goal = self.goal.accepting([check]);
-        self
+        self.options.accepted.insert(check.into());
+        self.without_inapplicable_options()
     }
 
     /// Sets what to do while a stream is enabled. By default the change is refused. [`Streams::Ignore`] is a
     /// spelling of [`accept("streams")`](Self::accept).
     ///
     /// Applies to all changes. The removal of [`gone`](Self::gone) machines only warns.
-    pub fn streams(self, streams: Streams) -> Self {
-        let options = self.goal.extra_options().streams(streams);
-        self.extra_options(options)
+    pub fn streams(mut self, streams: Streams) -> Self {
+        self.options = self.options.streams(streams);
+        self.without_inapplicable_options()
     }
 
     /// Sets what to do if a time-series replica [lacks rows](crate::Cluster::compare_rows). By default the
@@ -140,9 +138,9 @@ impl Change {
     /// [`accept("replica-rows")`](Self::accept).
     ///
     /// Let only a person choose to ignore that. Repairs and controllers drop this option.
-    pub fn short_replicas(self, short_replicas: ShortReplicas) -> Self {
-        let options = self.goal.extra_options().short_replicas(short_replicas);
-        self.extra_options(options)
+    pub fn short_replicas(mut self, short_replicas: ShortReplicas) -> Self {
+        self.options = self.options.short_replicas(short_replicas);
+        self.without_inapplicable_options()
     }
 
     /// Installs KWDB on joining hosts that do not have it, by copying a member. These hosts need
@@ -156,9 +154,9 @@ impl Change {
     /// let grow = Change::add(["db4"]).install(Install::LikeAnyMember);
     /// # let _ = grow;
     /// ```
-    pub fn install(self, install: Install) -> Self {
-        let options = self.goal.extra_options().install(Some(install));
-        self.extra_options(options)
+    pub fn install(mut self, install: Install) -> Self {
+        self.options.install = Some(install);
+        self.without_inapplicable_options()
     }
 
     /// Sets KWDB's rate limits for copies of relational ranges during the operation, and restores them
@@ -171,9 +169,9 @@ impl Change {
     /// let shrink = kwdb_scale::Change::remove(["db4"]).rate("128MiB".parse()?);
     /// # let _ = shrink; Ok(()) }
     /// ```
-    pub fn rate(self, rate: Rate) -> Self {
-        let options = self.goal.extra_options().rate(Some(rate));
-        self.extra_options(options)
+    pub fn rate(mut self, rate: Rate) -> Self {
+        self.options.rate = Some(rate);
+        self.without_inapplicable_options()
     }
 
     /// Sets whether KWDB may rebalance time-series ranges. By default its setting is left unchanged.
@@ -243,8 +241,8 @@ impl Change {
         self
     }
 
-    pub(crate) fn extra_options(mut self, options: ExtraOptions) -> Self {
-        self.goal = self.goal.with(options);
+    fn without_inapplicable_options(mut self) -> Self {
+        self.options = self.options.for_goal(&self.goal);
         self
     }
 
@@ -253,21 +251,40 @@ impl Change {
         &self.goal
     }
 
-    /// Returns the options that are not part of the [`goal`](Self::goal).
-    pub fn chosen_options(&self) -> Options {
-        self.options
+    /// Returns all its options.
+    pub fn chosen_options(&self) -> &Options {
+        &self.options
     }
 
-    /// Replaces all [`Options`] at once.
+    /// Replaces all [`Options`] at once, also those that earlier calls have set.
     pub fn options(mut self, options: Options) -> Self {
         self.options = options;
-        self
+        self.without_inapplicable_options()
     }
 }
 
 impl From<Goal> for Change {
     fn from(goal: Goal) -> Self {
         Self { goal, options: Options::default() }
+    }
+}
+
+impl From<&Request> for Change {
+    fn from(request: &Request) -> Self {
+        Self { goal: request.operation.clone(), options: request.options.clone() }
+    }
+}
+
+impl From<StoredChange> for Change {
+    fn from(stored: StoredChange) -> Self {
+        let (goal, options) = stored.into_parts();
+        Self { goal, options }
+    }
+}
+
+impl From<Change> for StoredChange {
+    fn from(change: Change) -> Self {
+        Self::new(change.goal, change.options)
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::assess::{Finding, Remedy, Retry, Severity};
 use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::request::{NodeRef, Redistribution, Request};
+use kwdb_scale_core::request::{NodeRef, Options, Redistribution, Request};
 use kwdb_scale_core::topology::{HostName, NodeId};
 use serde::Serialize;
 
@@ -101,11 +101,13 @@ impl Cure {
                 Self::PlanIfGone(with_requested_options(change, request))
             }
             Remedy::StopEmpty(nodes) => {
-                Self::Plan(Change::remove(nodes.clone()).extra_options(goal.extra_options()))
+                let Options { rate, hooks, take_over, accepted, .. } = request.options.clone();
+                let options = Options { rate, hooks, take_over, accepted, ..Options::default() };
+                Self::Plan(Change::remove(nodes.clone()).options(options))
             }
             // A short node is one whose time-series replicas lack rows.
             Remedy::RemoveShort(node) => {
-                Self::Plan(Change::remove([*node]).goal.accepting(goal.extra_options().accepted).into())
+                Self::Plan(request.options.accepted.iter().fold(Change::remove([*node]), Change::accept))
             }
             Remedy::ReplaceShort(node) => {
                 let requested = goal.joining().iter().find(|host| map.nodes_on(host).is_empty());
@@ -137,7 +139,7 @@ impl Cure {
 }
 
 fn with_requested_options(change: Change, request: &Request) -> Change {
-    change.options(request.options).extra_options(request.operation.extra_options())
+    change.options(request.options.clone())
 }
 
 /// Returns `count` hosts without a node. Hosts that never had one come first, because the others have old

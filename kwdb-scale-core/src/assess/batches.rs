@@ -33,8 +33,7 @@ pub(super) fn exceeded_limit(obs: &Observation, change: &Change) -> Option<usize
 /// Returns the size of the batches into which the planner splits `change`, if it does.
 pub(crate) fn most_at_once(obs: &Observation, request: &Request, change: &Change) -> Option<usize> {
     // A repair must not wait, and the nodes of a take-over are marked already.
-    let goal = &request.operation;
-    if goal.is_repair() || goal.takes_over() || goal.accepts(AT_ONCE_CHECK) {
+    if request.operation.is_repair() || request.takes_over() || request.accepts(AT_ONCE_CHECK) {
         return None;
     }
     exceeded_limit(obs, change)

@@ -132,7 +132,7 @@ impl<'a> Context<'a> {
     /// Returns `true` if the leaving nodes are marked already. Their replicas move anyway, so the change creates no
     /// risk that comes from that, and a refusal would only leave them without the guard.
     pub(super) fn takes_over(&self) -> bool {
-        self.request.operation.takes_over()
+        self.request.takes_over()
     }
 
     /// Returns `true` if this node leaves and the caller states that its machine will not come back.
@@ -143,9 +143,7 @@ impl<'a> Context<'a> {
     /// Returns `true` if this node is already marked as decommissioning, and the change takes that over
     /// (`--take-over`).
     pub(crate) fn adopts(&self, node: &Node) -> bool {
-        self.request.operation.takes_over()
-            && node.class == NodeClass::Leaving
-            && self.change.remove.contains(&node.id)
+        self.request.takes_over() && node.class == NodeClass::Leaving && self.change.remove.contains(&node.id)
     }
 
     pub(crate) fn adopted_and_up(&self) -> Vec<NodeId> {

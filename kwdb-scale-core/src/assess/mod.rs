@@ -250,8 +250,7 @@ fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [Finding])
 
     let dead = &cx.change.remove;
     let goal = Goal::ScaleInGone { nodes: dead.iter().copied().map(NodeRef::Id).collect() };
-    let request =
-        Request { operation: goal.with(cx.request.operation.extra_options()), ..cx.request.clone() };
+    let request = cx.request.with_goal(goal);
     if run_checks(when, cx.obs, cx.details, &request, cx.policy).refused() {
         return;
     }

@@ -32,7 +32,7 @@ pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
 ///
 /// That is the request itself, with two exceptions:
 ///
-/// * If it has [`unlisted_gone`](crate::request::ExtraOptions#structfield.unlisted_gone) and an unlisted node is
+/// * If it has [`unlisted_gone`](crate::request::Options::unlisted_gone) and an unlisted node is
 ///   dead, it becomes a repair, which adds the missing hosts and removes the dead nodes. Unlisted live nodes are
 ///   left for the next plan.
 /// * If as many nodes would leave together as a time-series range has replicas, it gets a smaller
@@ -44,9 +44,8 @@ pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, R
 }
 
 pub(super) fn as_repair_if_needed<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, Request> {
-    let options = request.operation.extra_options();
     let Some(members) = request.operation.members() else { return Cow::Borrowed(request) };
-    if !options.unlisted_gone {
+    if !request.options.unlisted_gone {
         return Cow::Borrowed(request);
     }
 
@@ -63,7 +62,7 @@ pub(super) fn as_repair_if_needed<'a>(request: &'a Request, obs: &Observation) -
     let hosts = Vec::from_iter(members.iter().filter(|host| map.nodes_on(host).is_empty()).cloned());
     let goal =
         if hosts.is_empty() { Goal::ScaleInGone { nodes } } else { Goal::ReplaceGone { nodes, hosts } };
-    Cow::Owned(Request { operation: goal.with(options), ..request.clone() })
+    Cow::Owned(request.with_goal(goal))
 }
 
 /// Turns a request into the hosts to add and the nodes to remove. Also returns what is wrong with the request
@@ -81,7 +80,7 @@ pub(super) fn resolve_with_details(
         finish: request.options.finish,
         is_repair: request.operation.is_repair(),
         is_one_by_one: request.operation.is_one_by_one(),
-        has_hooks: !request.operation.extra_options().hooks.is_empty(),
+        has_hooks: !request.options.hooks.is_empty(),
         gone: Vec::new(),
         findings: Vec::new(),
     };
@@ -123,7 +122,6 @@ fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
             change
         }
         Goal::Reach { members } | Goal::ReachOneByOne { members } => resolver.change_to_reach(members),
-        Goal::WithOptions { goal, .. } => resolve_goal(resolver, goal),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use jiff::SignedDuration;
 
-use crate::request::{Goal, SHORT_REPLICAS_RISK};
+use crate::request::{Request, SHORT_REPLICAS_RISK};
 use crate::topology::RangeId;
 
 /// The occasion of a comparison, which limits its time.
@@ -28,12 +28,12 @@ pub enum Effort {
 }
 
 impl Effort {
-    pub(crate) fn for_plan(goal: &Goal) -> Self {
-        if goal.is_repair() {
+    pub(crate) fn for_plan(request: &Request) -> Self {
+        if request.operation.is_repair() {
             Self::BeforeRepair
-        } else if goal.takes_over() {
+        } else if request.takes_over() {
             Self::Urgent
-        } else if goal.accepts(SHORT_REPLICAS_RISK) {
+        } else if request.accepts(SHORT_REPLICAS_RISK) {
             Self::Usual
         } else {
             Self::Preview

@@ -155,7 +155,7 @@ impl Former {
         }
 
         let replicas = counted.values().fold(0_u64, |sum, count: &&u64| sum.saturating_add(**count));
-        let has_changed_rate = plan.request.operation.extra_options().rate.is_some();
+        let has_changed_rate = plan.request.options.rate.is_some();
         if emptied_batches < batches || replicas == 0 || has_changed_rate {
             return None;
         }

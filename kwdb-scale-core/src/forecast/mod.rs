@@ -95,7 +95,7 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let duration_at = |rate: Option<Rate>| {
         duration::estimate(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
     };
-    let requested_rate = plan.request.operation.extra_options().rate;
+    let requested_rate = plan.request.options.rate;
     let (duration, basis) = duration_at(requested_rate);
 
     let recounted = moves.known().map_or(0.0, |moves| moves.share_to_recount(observation, plan));

@@ -15,6 +15,7 @@ use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
 use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD, TS_REBALANCE};
+use crate::request::Request;
 use crate::request::{Certificates, Goal, STREAMS_RISK};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId};
 use crate::warning::Warning;
@@ -105,8 +106,7 @@ pub struct Ledger {
     found: Option<(String, Option<String>)>,
     /// The operation is being undone so that dead nodes can be removed.
     gives_way: bool,
-    /// The goal of the plan, which also accepts the risks that a resume has accepted.
-    pub(crate) goal: Goal,
+    pub(crate) accepted: BTreeSet<String>,
     /// Hosts on which we may have installed something, each with the report of its removal once that is done.
     pub(crate) installed: BTreeMap<HostName, Option<String>>,
     /// Hosts whose unit could not be enabled.
@@ -154,7 +154,7 @@ impl Ledger {
     pub fn new(plan: Plan) -> Self {
         Self {
             gateways: plan.gateways_at(0, &BTreeMap::new()),
-            goal: plan.request.operation.clone(),
+            accepted: plan.request.options.accepted.clone(),
             plan: Arc::new(plan),
             admitted: false,
             cursor: 0,
@@ -293,7 +293,7 @@ impl Ledger {
             }
             Record::Streams { gaps } => self.stream_gaps.clone_from(gaps),
             Record::Accepted { checks } => self.accept(checks),
-            Record::StreamsIgnored => self.goal = self.goal.accepting([STREAMS_RISK]),
+            Record::StreamsIgnored => self.accept(&[STREAMS_RISK.to_owned()].into()),
             Record::Suspending { since } => {
                 self.suspended.get_or_insert(*since);
                 self.last = None;
@@ -329,9 +329,16 @@ impl Ledger {
         Ok(())
     }
 
-    /// Returns the goal of the plan, which also [accepts](Goal::accepts) the risks that a resume has accepted.
-    pub fn goal(&self) -> &Goal {
-        &self.goal
+    /// Returns the names of the risks that the request or a resume has accepted.
+    pub fn accepted(&self) -> &BTreeSet<String> {
+        &self.accepted
+    }
+
+    /// Returns the plan's request for another goal, with all accepted risks.
+    pub(crate) fn request_for(&self, goal: Goal) -> Request {
+        let mut request = self.plan.request.with_goal(goal);
+        request.options.accepted.clone_from(&self.accepted);
+        request
     }
 
     /// Returns `true` if a suspension was accepted and is not complete. Resuming the operation completes the
@@ -511,7 +518,8 @@ impl Ledger {
     }
 
     fn accept(&mut self, checks: &BTreeSet<String>) {
-        self.goal = self.goal.accepting(checks);
+        let goal = &self.plan.request.operation;
+        self.accepted.extend(checks.iter().filter(|check| goal.has_risk(check)).cloned());
 
         // A person allows the next count of the members that have crashed so far, and of no later one.
         if checks.contains(CRASH_CHECK) {

@@ -97,14 +97,14 @@ impl Ledger {
         !self.ignores_short_replicas() && self.plan.findings.iter().any(|finding| finding.check == CHECK)
     }
 
-    /// No short replica refuses a repair, so it has no such risk to accept.
     pub(crate) fn ignores_short_replicas(&self) -> bool {
-        self.goal.accepts(SHORT_REPLICAS_RISK) && !self.goal.is_repair()
+        self.accepted.contains(SHORT_REPLICAS_RISK)
+            && self.plan.request.operation.has_risk(SHORT_REPLICAS_RISK)
     }
 
     /// Returns the finding of a plan that goes ahead although it cures nothing.
     fn planned_short_replica_warning(&self) -> Option<Warning> {
-        let goes_ahead = self.goal.is_repair() || self.ignores_short_replicas();
+        let goes_ahead = self.plan.request.operation.is_repair() || self.ignores_short_replicas();
         let finding = self.plan.findings.iter().find(|finding| goes_ahead && finding.check == CHECK)?;
         Some(self.short_replica_warning(&format!("the plan has found that {}", finding.message)))
     }

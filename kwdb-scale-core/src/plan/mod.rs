@@ -371,7 +371,7 @@ impl Plan {
 
     /// Returns `true` if the plan takes over the mark of this node.
     pub fn adopts(&self, node: NodeId) -> bool {
-        self.request.operation.takes_over() && self.leaving(node).is_some()
+        self.request.takes_over() && self.leaving(node).is_some()
     }
 
     /// Returns the leaving node with this id.

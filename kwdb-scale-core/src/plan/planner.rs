@@ -157,7 +157,7 @@ fn build_plan(
     leaving.sort_by_key(|l| l.node);
 
     // Nodes whose decommission is taken over are marked already, but count as members before the plan.
-    let taken_over = if request.operation.takes_over() { leaving.len() } else { 0 };
+    let taken_over = if request.takes_over() { leaving.len() } else { 0 };
     let members_before = observation.counted_members() + taken_over;
     let members_after = count_members_after(observation, &change);
 
@@ -334,7 +334,7 @@ impl<'a> JoinCandidates<'a> {
 }
 
 fn hook_steps<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -> Vec<Step> {
-    if !request.operation.extra_options().hooks.contains(&hook) {
+    if !request.options.hooks.contains(&hook) {
         return Vec::new();
     }
     nodes.iter().map(|node| Step::Hook { hook, node: node.clone().into() }).collect()
@@ -439,7 +439,7 @@ fn setting_changes(
         changes.push(SettingChange { name: TS_DEAD_REBALANCE, value: "true".to_owned(), is_temporary: true });
     }
 
-    let rate = request.operation.extra_options().rate.map(String::from);
+    let rate = request.options.rate.map(String::from);
     // `RATE_SETTINGS` names the time allowed for copying a replica, the rate of rebalancing, and the rate of
     // recovery, in that order.
     for (name, value) in RATE_SETTINGS.into_iter().zip([time_budget, rate.clone(), rate]) {

@@ -282,7 +282,7 @@ impl fmt::Display for StepLine<'_> {
                 write!(f, "run the {hook} hook for {}", self.short_names(&[*node]))
             }
             Step::AwaitBalance => write!(f, "wait until the data is spread evenly, or stops moving{pace}"),
-            Step::Mark { nodes } if self.plan.request.operation.takes_over() => {
+            Step::Mark { nodes } if self.plan.request.takes_over() => {
                 write!(f, "take over the decommission of {}", self.full_names(nodes))
             }
             Step::Mark { nodes } => write!(f, "mark {} as decommissioning", self.full_names(nodes)),

@@ -1,7 +1,6 @@
 //! Requests for a membership change: the goal, the inventory of hosts, and the options.
 
 mod rate;
-mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::hook::Hook;
 pub use crate::request::rate::{Rate, RateError};
-use crate::request::stored::StoredOptions;
 use crate::topology::{Address, HostName, NodeId};
 
 /// The name of the risk that [`Streams::Ignore`] accepts.
@@ -20,28 +18,43 @@ pub const STREAMS_RISK: &str = "streams";
 pub const SHORT_REPLICAS_RISK: &str = "replica-rows";
 
 /// A request for a membership change.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Request {
     /// The change to make.
     pub operation: Goal,
     /// The hosts known to the caller.
     pub inventory: Inventory,
     /// Options for the change.
-    #[serde(default)]
     pub options: Options,
 }
 
 impl Request {
+    /// Returns this request for another goal, with the options that apply to that.
+    pub(crate) fn with_goal(&self, operation: Goal) -> Self {
+        let options = self.options.clone().for_goal(&operation);
+        Self { operation, inventory: self.inventory.clone(), options }
+    }
+
+    /// Returns `true` if the caller accepts the [risk](crate::assess::risks) that is named after this check.
+    pub fn accepts(&self, check: &str) -> bool {
+        self.options.accepted.contains(check) && self.operation.has_risk(check)
+    }
+
+    /// Returns `true` if the leaving nodes are marked already, and the operation adopts their mark.
+    pub fn takes_over(&self) -> bool {
+        self.options.take_over && matches!(self.operation, Goal::ScaleIn { .. })
+    }
+
     /// Returns `true` if the certificate authority (CA) matters to this request: either certificates are to
     /// be created, or nodes may leave whose hosts could hold the only copy of the CA's key.
     pub fn concerns_authority(&self) -> bool {
-        !self.options.certificates.is_present() || !matches!(self.operation.base(), Goal::ScaleOut { .. })
+        !self.options.certificates.is_present() || !matches!(self.operation, Goal::ScaleOut { .. })
     }
 
     /// Returns how many of `leaving` nodes leave at a time, at least one.
     pub fn at_a_time(&self, leaving: usize) -> usize {
         // Dead nodes are marked in one call, and those of a take-over are marked already.
-        if self.operation.is_repair() || self.operation.takes_over() {
+        if self.operation.is_repair() || self.takes_over() {
             return leaving.max(1);
         }
         if self.options.batch.is_none() && self.operation.is_one_by_one() {
@@ -52,8 +65,7 @@ impl Request {
 }
 
 /// The kinds of membership change.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Goal {
     /// Start a node on each host. The nodes join one after another.
@@ -118,106 +130,33 @@ pub enum Goal {
         /// The hosts of the desired members.
         members: Vec<HostName>,
     },
-    /// Another goal with options that differ from their defaults. Create it with [`with`](Self::with), and
-    /// match on [`base`](Self::base).
-    ///
-    /// Releases that do not know these options cannot read this variant, so they refuse the plan instead of
-    /// ignoring them.
-    WithOptions {
-        /// The goal.
-        goal: Box<Goal>,
-        /// The options.
-        options: ExtraOptions,
-    },
 }
 
 impl Goal {
-    /// Returns this goal with its options replaced by `options`. With default options, returns the plain
-    /// goal. Options that do not apply to the goal are dropped.
-    #[must_use]
-    pub fn with(&self, mut options: ExtraOptions) -> Self {
-        let goal = self.base().clone();
-
-        if matches!(goal, Self::ScaleIn { .. } | Self::ScaleInGone { .. }) {
-            options.install = None;
-        }
-        if goal.is_repair() {
-            options.accepted.remove(SHORT_REPLICAS_RISK);
-        }
-        if !matches!(goal, Self::ScaleIn { .. }) {
-            options.take_over = false;
-        }
-        // Only a goal that lists all members has unlisted nodes.
-        if goal.members().is_none() {
-            options.unlisted_gone = false;
-        }
-
-        if options == ExtraOptions::default() {
-            goal
-        } else {
-            Self::WithOptions { goal: Box::new(goal), options }
-        }
-    }
-
-    /// Returns the goal without its [`ExtraOptions`].
-    pub fn base(&self) -> &Self {
-        match self {
-            Self::WithOptions { goal, .. } => goal.base(),
-            goal => goal,
-        }
-    }
-
-    /// Returns the options that were given to [`with`](Self::with), or the defaults.
-    pub fn extra_options(&self) -> ExtraOptions {
-        match self {
-            Self::WithOptions { options, .. } => options.clone(),
-            _ => ExtraOptions::default(),
-        }
-    }
-
-    /// Returns `true` if the caller accepts the [risk](crate::assess::risks) that is named after this check.
-    pub fn accepts(&self, check: &str) -> bool {
-        matches!(self, Self::WithOptions { options, .. } if options.accepted.contains(check))
-    }
-
-    /// Returns this goal, which also accepts the risks that are named after `checks`.
-    #[must_use]
-    pub fn accepting<S: Into<String>>(&self, checks: impl IntoIterator<Item = S>) -> Self {
-        let mut options = self.extra_options();
-        options.accepted.extend(checks.into_iter().map(Into::into));
-        self.with(options)
+    /// No short replica refuses a repair, so it has no such risk to accept.
+    pub(crate) fn has_risk(&self, check: &str) -> bool {
+        !self.is_repair() || check != SHORT_REPLICAS_RISK
     }
 
     /// Returns `true` if the caller confirms that the machines of the leaving nodes will not return.
     pub fn is_repair(&self) -> bool {
-        matches!(self.base(), Self::ScaleInGone { .. } | Self::ReplaceGone { .. })
-    }
-
-    /// The older name of [`is_repair`](Self::is_repair).
-    pub fn is_gone(&self) -> bool {
-        self.is_repair()
-    }
-
-    /// Returns `true` if the leaving nodes are marked already, and the operation adopts their mark.
-    pub fn takes_over(&self) -> bool {
-        matches!(self, Self::WithOptions { options, .. } if options.take_over)
+        matches!(self, Self::ScaleInGone { .. } | Self::ReplaceGone { .. })
     }
 
     /// Returns `true` if joins and removals alternate, instead of all nodes joining first.
     pub fn is_one_by_one(&self) -> bool {
-        matches!(self.base(), Self::ReplaceOneByOne { .. } | Self::ReachOneByOne { .. })
+        matches!(self, Self::ReplaceOneByOne { .. } | Self::ReachOneByOne { .. })
     }
 
     /// Returns this goal with joins and removals alternating. Any goal but a replacement of live nodes or a list of
     /// members stays as it is.
     #[must_use]
     pub fn one_by_one(&self) -> Self {
-        let goal = match self.base().clone() {
+        match self.clone() {
             Self::Replace { nodes, hosts } => Self::ReplaceOneByOne { nodes, hosts },
             Self::Reach { members } => Self::ReachOneByOne { members },
             other => other,
-        };
-        goal.with(self.extra_options())
+        }
     }
 
     /// Returns the nodes that are named as leaving. Empty for [`Reach`](Self::Reach), which names none.
@@ -229,7 +168,6 @@ impl Goal {
             | Self::ReplaceGone { nodes, .. }
             | Self::ReplaceOneByOne { nodes, .. } => nodes,
             Self::ScaleOut { .. } | Self::Reach { .. } | Self::ReachOneByOne { .. } => &[],
-            Self::WithOptions { goal, .. } => goal.leaving(),
         }
     }
 
@@ -245,22 +183,21 @@ impl Goal {
             | Self::ScaleInGone { .. }
             | Self::Reach { .. }
             | Self::ReachOneByOne { .. } => &[],
-            Self::WithOptions { goal, .. } => goal.joining(),
         }
     }
 
     /// Returns this goal with its hosts in the order of `joining`.
     pub(crate) fn joining_in_order(&self, joining: &[HostName]) -> Self {
-        let mut goal = self.base().clone();
+        let mut goal = self.clone();
         if let Self::ReplaceOneByOne { hosts, .. } | Self::ReachOneByOne { members: hosts } = &mut goal {
             hosts.sort_by_key(|host| joining.iter().position(|other| other == host));
         }
-        goal.with(self.extra_options())
+        goal
     }
 
     /// Returns the hosts of the desired members, if the goal names them.
     pub fn members(&self) -> Option<&[HostName]> {
-        match self.base() {
+        match self {
             Self::Reach { members } | Self::ReachOneByOne { members } => Some(members),
             _ => None,
         }
@@ -499,12 +436,43 @@ pub enum ShortReplicas {
     Ignore,
 }
 
-/// Options in addition to [`Options`]. [`Goal::with`] adds them to a request, which makes them part of the
-/// plan and its id.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(from = "StoredOptions", into = "StoredOptions")]
+/// Selects the member whose installation is copied to a bare host.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub struct ExtraOptions {
+pub enum Install {
+    /// Any remaining member with the same architecture and system release.
+    LikeAnyMember,
+    /// The member on this host.
+    Like(HostName),
+}
+
+/// The choices of a request. They are part of its plan, and of that plan's id.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Options {
+    /// Time-series redistribution.
+    pub redistribution: Redistribution,
+    /// The last step of a scale-in.
+    pub finish: Finish,
+    /// If `true`, a scale-out waits once, at the end, until ranges and leases are balanced.
+    pub await_balance: bool,
+    /// If `true`, a decommissioned node is drained (`node drain`) in a separate step before it is stopped.
+    pub drain: bool,
+    /// Handling of a removed node's data on a joining host. Any value but `Refuse` requires the nodes to be
+    /// [safe to wipe](crate::safety::safe_to_wipe_with), and requires the caller's
+    /// [consent](crate::plan::Plan::consent).
+    pub old_data: OldData,
+    /// Source of the certificates for joining hosts.
+    pub certificates: Certificates,
+    /// Pace at which servers move ranges.
+    pub pace: Pace,
+    /// Maximum number of nodes to decommission and stop at a time. `None` handles all of them together. The
+    /// planner [lowers it](crate::assess::for_observation) to fewer nodes than a time-series range has replicas.
+    ///
+    /// Decommissioning nodes together takes fewer moves and less time, because no replica moves to a node
+    /// that leaves later. Smaller batches spread the load over time, and are the only way to throttle the
+    /// movement of time-series ranges.
+    pub batch: Option<NonZeroU32>,
     /// If set, KWDB is installed on joining hosts that do not have it.
     pub install: Option<Install>,
     /// If set, KWDB's rate limits for copies have this value during the operation.
@@ -521,18 +489,20 @@ pub struct ExtraOptions {
     pub accepted: BTreeSet<String>,
 }
 
-/// Selects the member whose installation is copied to a bare host.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Install {
-    /// Any remaining member with the same architecture and system release.
-    LikeAnyMember,
-    /// The member on this host.
-    Like(HostName),
-}
+impl Options {
+    /// Drops the installation, the confirmations and the risks that do not apply to `goal`.
+    #[must_use]
+    pub fn for_goal(mut self, goal: &Goal) -> Self {
+        if matches!(goal, Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
+            self.install = None;
+        }
+        self.take_over &= matches!(goal, Goal::ScaleIn { .. });
+        // Only a goal that lists all members has unlisted nodes.
+        self.unlisted_gone &= goal.members().is_some();
+        self.accepted.retain(|check| goal.has_risk(check));
+        self
+    }
 
-impl ExtraOptions {
     /// Accepts the risk `streams`, or withdraws that.
     #[must_use]
     pub fn streams(self, streams: Streams) -> Self {
@@ -554,59 +524,6 @@ impl ExtraOptions {
         self
     }
 
-    /// Sets [`install`](Self#structfield.install).
-    #[must_use]
-    pub fn install(mut self, install: Option<Install>) -> Self {
-        self.install = install;
-        self
-    }
-
-    /// Sets [`rate`](Self#structfield.rate).
-    #[must_use]
-    pub fn rate(mut self, rate: Option<Rate>) -> Self {
-        self.rate = rate;
-        self
-    }
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
-/// The choices that KWDB's manual leaves to the operator.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(default)]
-pub struct Options {
-    /// Time-series redistribution.
-    pub redistribution: Redistribution,
-    /// The last step of a scale-in.
-    pub finish: Finish,
-    /// If `true`, a scale-out waits once, at the end, until ranges and leases are balanced.
-    pub await_balance: bool,
-    /// If `true`, a decommissioned node is drained (`node drain`) in a separate step before it is stopped.
-    pub drain: bool,
-    /// Handling of a removed node's data on a joining host. Any value but `Refuse` requires the nodes to be
-    /// [safe to wipe](crate::safety::safe_to_wipe_with), and requires the caller's
-    /// [consent](crate::plan::Plan::consent).
-    #[serde(skip_serializing_if = "is_default")]
-    pub old_data: OldData,
-    /// Source of the certificates for joining hosts.
-    #[serde(skip_serializing_if = "Certificates::is_present")]
-    pub certificates: Certificates,
-    /// Pace at which servers move ranges.
-    #[serde(skip_serializing_if = "is_default")]
-    pub pace: Pace,
-    /// Maximum number of nodes to decommission and stop at a time. `None` handles all of them together. The
-    /// planner [lowers it](crate::assess::for_observation) to fewer nodes than a time-series range has replicas.
-    ///
-    /// Decommissioning nodes together takes fewer moves and less time, because no replica moves to a node
-    /// that leaves later. Smaller batches spread the load over time, and are the only way to throttle the
-    /// movement of time-series ranges.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub batch: Option<NonZeroU32>,
-}
-
-impl Options {
     /// Returns how many of `leaving` nodes leave at a time, at least one.
     pub fn at_a_time(&self, leaving: usize) -> usize {
         let asked = self.batch.and_then(|n| usize::try_from(n.get()).ok());
@@ -625,6 +542,12 @@ impl Default for Options {
             certificates: Certificates::Present,
             pace: Pace::Tail,
             batch: None,
+            install: None,
+            rate: None,
+            hooks: BTreeSet::new(),
+            take_over: false,
+            unlisted_gone: false,
+            accepted: BTreeSet::new(),
         }
     }
 }

@@ -29,7 +29,7 @@ impl Controller {
         let past = appraisal.operation(id)?;
         let mut options = appraisal.resume_options();
         // To accept a crash covers no later one.
-        let is_new = |risk: &&String| *risk == CRASH_CHECK || !past.ledger().goal().accepts(risk);
+        let is_new = |risk: &&String| *risk == CRASH_CHECK || !past.ledger().accepted().contains(*risk);
         for risk in appraisal.desired.accepted_risks().filter(is_new) {
             options = options.accept(risk);
         }

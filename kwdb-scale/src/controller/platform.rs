@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kwdb_scale_core::assess::Risk;
 use kwdb_scale_core::comparison::CRASH_CHECK;
-use kwdb_scale_core::request::{ExtraOptions, OldData, Options, ShortReplicas};
+use kwdb_scale_core::request::{OldData, Options, ShortReplicas};
 use kwdb_scale_core::topology::HostName;
 
 use super::Report;
@@ -120,7 +120,6 @@ pub struct Desired {
     pub(super) maintenance: BTreeSet<HostName>,
     pub(super) released: BTreeSet<String>,
     options: Options,
-    extra_options: ExtraOptions,
 }
 
 impl Desired {
@@ -138,7 +137,6 @@ impl Desired {
             maintenance: BTreeSet::new(),
             released: BTreeSet::new(),
             options: Options::default(),
-            extra_options: ExtraOptions::default(),
         }
     }
 
@@ -165,15 +163,14 @@ impl Desired {
     /// `replica-rows` and `count-crashed`. To allow another count, [release](Self::released) the token of that crash.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
         let template = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
-        let options = Options { old_data: OldData::default(), ..template.options };
-        let mut extra_options = template.goal.extra_options();
-        extra_options.accepted.remove(CRASH_CHECK);
-        Self { options, extra_options, ..self }
+        let mut options = Options { old_data: OldData::default(), ..template.options };
+        options.accepted.remove(CRASH_CHECK);
+        Self { options, ..self }
     }
 
     /// Makes the next change or resume journal that a person has allowed another count.
     pub(super) fn allowing_counts(mut self) -> Self {
-        self.extra_options.accepted.insert(CRASH_CHECK.to_owned());
+        self.options.accepted.insert(CRASH_CHECK.to_owned());
         self
     }
 
@@ -190,16 +187,16 @@ impl Desired {
     }
 
     pub(super) fn with_options(&self, change: Change) -> Change {
-        let mut options = self.extra_options.clone();
+        let mut options = self.options.clone();
         // A misspelled risk is an error for any other change, but must not hold a repair back.
         if change.goal.is_repair() {
             options.accepted = self.accepted_risks().cloned().collect();
         }
-        change.options(self.options).extra_options(options)
+        change.options(options)
     }
 
     /// Returns the accepted names that are those of risks.
     pub(super) fn accepted_risks(&self) -> impl Iterator<Item = &String> {
-        self.extra_options.accepted.iter().filter(|name| Risk::named(name).is_ok())
+        self.options.accepted.iter().filter(|name| Risk::named(name).is_ok())
     }
 }

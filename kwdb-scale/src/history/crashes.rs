@@ -36,9 +36,7 @@ impl CrashRecords {
                 Record::CountCrashed { crash } => {
                     found.crashes.push(KnownCrash { crash: crash.clone(), seen_at: *at })
                 }
-                Record::Begun { plan } if plan.request.operation.accepts(CRASH_CHECK) => {
-                    found.allowed_at = Some(*at)
-                }
+                Record::Begun { plan } if plan.request.accepts(CRASH_CHECK) => found.allowed_at = Some(*at),
                 Record::Accepted { checks } if checks.contains(CRASH_CHECK) => {
                     found = Self { crashes: Vec::new(), allowed_at: Some(*at) };
                 }

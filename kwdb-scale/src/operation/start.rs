@@ -155,7 +155,7 @@ impl Cluster {
             awaited: Awaited::default(),
             rows: SharedRows::default(),
         }));
-        let accepted = operation.ledger().goal().extra_options().accepted;
+        let accepted = operation.ledger().accepted().clone();
         self.succeed_older_operations(&mut operation, &id, &accepted, lock.clone()).await;
 
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
@@ -238,13 +238,13 @@ impl Cluster {
     }
 
     fn describe_changed_hooks(&self, request: &Request) -> Option<String> {
-        let planned = request.operation.extra_options().hooks;
+        let planned = &request.options.hooks;
         let configured = self.configured_hooks();
-        if planned == configured {
+        if *planned == configured {
             return None;
         }
 
-        let planned = describe_hooks(&planned);
+        let planned = describe_hooks(planned);
         let configured = describe_hooks(&configured);
         Some(format!("the plan's hooks ({planned}) differ from the configured ones ({configured})"))
     }

@@ -179,11 +179,10 @@ impl Cluster {
     }
 
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
-        let Change { goal, options } = change;
-        let mut extra = goal.extra_options();
-        must_be_acceptable(&extra.accepted).map_err(Error::Spec)?;
-        extra.hooks = self.configured_hooks();
-        let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
+        let Change { goal, mut options } = change;
+        must_be_acceptable(&options.accepted).map_err(Error::Spec)?;
+        options.hooks = self.configured_hooks();
+        let request = Request { operation: goal, inventory: self.inventory(), options };
 
         // Unless the certificates are already installed, we must be able to issue them.
         if !request.options.certificates.is_present() {
@@ -201,7 +200,7 @@ impl Cluster {
     ) -> Result<Observation, Error> {
         // With `Change::members(…).gone()`, dead nodes that are not in the list turn the request into a
         // repair, which needs other facts. A first observation shows whether there are any.
-        if request.operation.extra_options().unlisted_gone {
+        if request.options.unlisted_gone {
             let planned = for_observation(request, &self.observe().await?);
             return self.observe_with(Some(&planned), awaited).await;
         }

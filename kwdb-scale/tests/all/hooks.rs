@@ -153,7 +153,7 @@ async fn hooks_run_after_join_before_stop_and_after_removal() {
     // Each call is recorded as its hook, its host, and whether the node was empty or down then.
     for (change, calls) in [
         (
-            replace_two().options(drains),
+            replace_two().options(drains.clone()),
             "joined n5, joined n6, leaving n3 (empty), leaving n4 (empty), \
              removed n3 (down), removed n4 (down)",
         ),

@@ -141,8 +141,8 @@ async fn risk_that_a_resume_accepts_is_journalled() {
 
     let history = cluster.history().await.unwrap();
     let ledger = history.get(unfinished.past().id()).unwrap().ledger();
-    assert!(ledger.goal().accepts("streams") && ledger.goal().accepts("count-crashed"));
-    assert!(!ledger.plan.request.operation.accepts("streams"));
+    assert!(ledger.accepted().contains("streams") && ledger.accepted().contains("count-crashed"));
+    assert!(!ledger.plan.request.accepts("streams"));
 }
 
 #[test]

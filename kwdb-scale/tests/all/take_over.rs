@@ -6,8 +6,8 @@ use kwdb_scale::core::execute::Act;
 use kwdb_scale::core::ports::{DecommissionControl as _, Gateway};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{
-    Change, Cluster, ClusterBuilder, Cure, Error, Event, NodeClass, NodeId, Operation, Options, Pace,
-    Progress, StopReason,
+    Change, Cluster, ClusterBuilder, Cure, Error, Event, NodeClass, NodeId, Operation, Pace, Progress,
+    StopReason,
 };
 use kwdb_scale_sim::memory::MemStore;
 
@@ -46,7 +46,7 @@ fn take_over_n5() -> Change {
 }
 
 async fn start_slow_take_over(cluster: &Cluster) -> Operation {
-    let slow = take_over_n5().options(Options { pace: Pace::Server, ..Options::default() });
+    let slow = take_over_n5().pace(Pace::Server);
     cluster.start(cluster.plan(slow).await.unwrap()).await.unwrap()
 }
 

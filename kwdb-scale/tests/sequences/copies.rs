@@ -26,8 +26,8 @@ impl Copies {
 impl Probe {
     pub(crate) fn check_copies(&self, entry: &Record) {
         let operation = self.record().running().clone();
-        let goal = operation.ledger.goal();
-        if goal.is_repair() || goal.accepts("replica-rows") {
+        let ledger = &operation.ledger;
+        if ledger.plan.request.operation.is_repair() || ledger.accepted().contains("replica-rows") {
             return self.record().copies.forget_run();
         }
 

@@ -61,7 +61,10 @@ impl Probe {
         let short = self.noticeable_short_nodes(operation);
         let is_cure = short.len() == 1 && short == ledger.plan.change.remove;
 
-        if !short.is_empty() && !is_cure && !promise.has(Flag::Gone) && !ledger.goal().accepts("replica-rows")
+        if !short.is_empty()
+            && !is_cure
+            && !promise.has(Flag::Gone)
+            && !ledger.accepted().contains("replica-rows")
         {
             self.fail(format!("17: a change was admitted although {short:?} lack rows"));
         }

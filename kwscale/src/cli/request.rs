@@ -6,10 +6,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
+use kwdb_scale::Change;
 use kwdb_scale_core::assess::{NotAcceptable, Risk};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::request::{
-    Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
+    Certificates, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
     ShortReplicas, Streams,
 };
 use kwdb_scale_core::topology::HostName;
@@ -134,8 +135,8 @@ pub(crate) const SKIPS_ONLY_IN_REPAIR: &str =
     "--skip-row-count is only for a change with --gone, because any other can wait for a cure: leave it out";
 
 /// Returns `true` for a goal with `--gone`. A list of members makes a repair only if it omits a dead node.
-pub(crate) fn may_be_repair(goal: &Goal) -> bool {
-    goal.is_repair() || goal.extra_options().unlisted_gone
+pub(crate) fn may_be_repair(change: &Change) -> bool {
+    change.goal().is_repair() || change.chosen_options().unlisted_gone
 }
 
 /// Parses a positive duration of at most one year.
@@ -316,7 +317,7 @@ impl RequestOptions {
     /// Rejects options that have no effect on `change`, because the user expects something that would not
     /// happen.
     pub(crate) fn reject_ineffective(&self, change: &ChangeCommand) -> Result<(), Failure> {
-        if self.skip_row_count && !may_be_repair(&self.goal(change)) {
+        if self.skip_row_count && !may_be_repair(&self.change(change)) {
             return Err(Failure::usage(SKIPS_ONLY_IN_REPAIR));
         }
 
@@ -350,11 +351,11 @@ impl RequestOptions {
     /// Returns the names of the given options that have no effect on `change`, such as `--drain` for a
     /// scale-out.
     fn options_without_effect(&self, change: &ChangeCommand) -> Vec<String> {
-        let goal = self.goal(change);
-        let effective = non_default_options(effective_options(self.options(), &goal));
+        let change = self.change(change);
+        let effective = non_default_options(&effective_options(&change));
 
         let mut names = Vec::new();
-        for option in non_default_options(self.options()) {
+        for option in non_default_options(change.chosen_options()) {
             if !effective.contains(&option)
                 && let Some(name) = option.split([' ', '=']).next()
             {
@@ -362,16 +363,14 @@ impl RequestOptions {
             }
         }
 
-        // `--install` is part of the goal, which drops it where it has no effect.
-        if self.install.is_some() && goal.extra_options().install.is_none() {
+        // The change itself drops `--install` where it has no effect.
+        if self.install.is_some() && change.chosen_options().install.is_none() {
             names.push("--install".to_owned());
         }
         names
     }
 
-    /// Returns the goal of `change`, including the accepted risks, `--install`, `--rate` and
-    /// `--take-over`. `options` returns the other choices.
-    pub(crate) fn goal(&self, change: &ChangeCommand) -> Goal {
+    pub(crate) fn change(&self, command: &ChangeCommand) -> Change {
         let streams = match self.streams {
             StreamsArg::Refuse => Streams::Refuse,
             StreamsArg::Ignore => Streams::Ignore,
@@ -381,23 +380,18 @@ impl RequestOptions {
             ShortReplicasArg::Ignore => ShortReplicas::Ignore,
         };
 
-        // `--install` may name the member whose installation is copied. Without a value, any member will do.
-        let install = self
-            .install
-            .clone()
-            .map(|model| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into())));
-
-        let mut options = ExtraOptions::default()
-            .streams(streams)
-            .short_replicas(short_replicas)
-            .install(install)
-            .rate(self.rate);
+        let take_over = matches!(command, ChangeCommand::ScaleIn { take_over: true, .. });
+        let mut options =
+            Options { take_over, ..self.options() }.streams(streams).short_replicas(short_replicas);
         options.accepted.extend(self.accept.iter().cloned());
-        options.take_over = matches!(change, ChangeCommand::ScaleIn { take_over: true, .. });
-        change.operation().with(options)
+        Change::from(command.operation()).options(options)
     }
 
     pub(crate) fn options(&self) -> Options {
+        // `--install` may name the member whose installation is copied. Without a value, any member will do.
+        let like =
+            |model: Option<String>| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into()));
+
         Options {
             redistribution: match self.redistribution {
                 RedistributionArg::Leave => Redistribution::Leave,
@@ -422,28 +416,33 @@ impl RequestOptions {
             },
             pace: self.pace.into(),
             batch: self.batch,
+            install: self.install.clone().map(like),
+            rate: self.rate,
+            ..Options::default()
         }
     }
 }
 
-/// Resets the options that have no effect on `goal` to their defaults.
-pub(crate) fn effective_options(mut options: Options, goal: &Goal) -> Options {
+/// Returns the options of `change`, with the default of each that has no effect on it.
+pub(crate) fn effective_options(change: &Change) -> Options {
+    let goal = change.goal();
+    let mut options = change.chosen_options().clone();
     let defaults = Options::default();
 
     // No live node leaves.
-    if goal.is_repair() || matches!(goal.base(), Goal::ScaleOut { .. }) {
+    if goal.is_repair() || matches!(goal, Goal::ScaleOut { .. }) {
         options.finish = defaults.finish;
         options.drain = defaults.drain;
         options.batch = defaults.batch;
     }
 
     // All leaving nodes are marked already.
-    if goal.takes_over() {
+    if options.take_over {
         options.batch = defaults.batch;
     }
 
     // No host joins.
-    if matches!(goal.base(), Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
+    if matches!(goal, Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
         options.certificates = defaults.certificates;
         options.old_data = defaults.old_data;
         options.await_balance = defaults.await_balance;
@@ -452,30 +451,31 @@ pub(crate) fn effective_options(mut options: Options, goal: &Goal) -> Options {
 }
 
 /// Formats a change as the arguments of `plan` and `check`, quoted for a shell.
-pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
-    let extra = goal.extra_options();
+pub(crate) fn change_line(change: &Change) -> String {
+    let goal = change.goal();
+    let options = change.chosen_options();
     let mut words = vec![change_subcommand(goal)];
 
     if goal.is_repair() {
         words.push("--gone".to_owned());
     }
-    if goal.takes_over() {
+    if options.take_over {
         words.push("--take-over".to_owned());
     }
     if goal.is_one_by_one() {
         words.push("--one-by-one".to_owned());
     }
-    match &extra.install {
+    match &options.install {
         Some(Install::Like(model)) => words.push(format!("--install={}", quote(model.as_str()))),
         Some(_) => words.push("--install".to_owned()),
         None => {}
     }
 
     words.extend(non_default_options(options));
-    if let Some(rate) = extra.rate {
+    if let Some(rate) = options.rate {
         words.push(format!("--rate {}", rate.to_string().replace(' ', "")));
     }
-    words.extend(extra.accepted.iter().map(|risk| format!("--accept {}", quote(risk))));
+    words.extend(options.accepted.iter().map(|risk| format!("--accept {}", quote(risk))));
     words.join(" ")
 }
 
@@ -498,9 +498,9 @@ fn change_subcommand(goal: &Goal) -> String {
 }
 
 /// Formats the options that differ from their defaults, each with its value.
-fn non_default_options(options: Options) -> Vec<String> {
-    let Options { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch } =
-        options;
+fn non_default_options(options: &Options) -> Vec<String> {
+    let Options { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch, .. } =
+        *options;
     let fixed = [
         (finish == Finish::LeaveDrained, "--finish leave-drained"),
         (drain, "--drain"),

@@ -89,7 +89,7 @@ fn find_operation_to_pause<'a>(survey: &'a Survey<'_>, given: Option<&Path>) -> 
 /// Returns `true` if a pause may have to recommission nodes. A running operation may mark one at any time.
 fn may_have_marked_nodes(survey: &Survey<'_>, past: &Past) -> bool {
     !survey.outlook(past).marked.is_empty()
-        || past.ledger().plan.request.operation.takes_over()
+        || past.ledger().plan.request.takes_over()
         || past.why() == Some(Why::Running)
 }
 

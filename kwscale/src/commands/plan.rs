@@ -55,12 +55,8 @@ pub(crate) async fn check(
 
     // There is a forecast only if the change is accepted and has something to do.
     if review.forecast.is_some() && !ui.json() {
-        let goal = &review.request.operation;
-        let plan = format!(
-            "plan {}{} -o plan.json",
-            change_line(goal, review.request.options),
-            flags.line_for(goal)
-        );
+        let change = Change::from(&review.request);
+        let plan = format!("plan {}{} -o plan.json", change_line(&change), flags.line_for(&change));
         ui.say(format_args!("plan it with: {}", command(global, plan)));
     }
     Ok(if review.plan.is_some() { Exit::Done } else { Exit::Refused })
@@ -174,7 +170,7 @@ pub(crate) fn describe_displaced_operations(review: &Review) -> impl Iterator<It
 }
 
 pub(crate) fn change_of(plan: &Plan) -> Change {
-    Change::from(plan.request.operation.clone()).options(plan.request.options)
+    Change::from(&plan.request)
 }
 
 /// Returns why `apply` would refuse to start the plan, if a stopped operation must first restore settings.
@@ -302,7 +298,7 @@ async fn open_and_review(
 ) -> Result<(Cluster, Review), Failure> {
     options.reject_ineffective(change)?;
     let cluster = open(global).await?;
-    let change = Change::from(options.goal(change)).options(options.options());
+    let change = options.change(change);
     let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
 
     if cluster.check_store().await.is_ok()

@@ -189,7 +189,7 @@ fn confirm_resume(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) 
             ui.say(format_args!("  {}. {}", index + 1, plan.describe(index)));
         }
         "Continue with these steps?"
-    } else if plan.request.operation.takes_over() && survey.outlook(past).marked.is_empty() {
+    } else if plan.request.takes_over() && survey.outlook(past).marked.is_empty() {
         "Restore its settings? The mark that it took over stays as it is."
     } else if ledger.marked.is_empty() {
         "Restore its settings? Nodes that have joined stay."

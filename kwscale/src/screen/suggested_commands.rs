@@ -9,7 +9,7 @@ use kwdb_scale::{Change, Cluster, Comparison, Cure, ReviewRequest};
 use kwdb_scale_core::assess::{Assessment, Choice, Remedy, Retry, Severity};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::request::{Certificates, Goal, OldData, Options, Redistribution, Request};
+use kwdb_scale_core::request::{Certificates, OldData, Options, Redistribution, Request};
 use kwdb_scale_core::topology::NodeId;
 
 use crate::cli::{Global, change_line, effective_options, may_be_repair};
@@ -26,8 +26,8 @@ pub(crate) struct TypedFlags<'a> {
 }
 
 impl TypedFlags<'_> {
-    pub(crate) fn line_for(self, goal: &Goal) -> String {
-        let skip = if self.skips_row_count && may_be_repair(goal) { " --skip-row-count" } else { "" };
+    pub(crate) fn line_for(self, change: &Change) -> String {
+        let skip = if self.skips_row_count && may_be_repair(change) { " --skip-row-count" } else { "" };
         let output = self.output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
         format!("{skip}{output}")
     }
@@ -73,7 +73,7 @@ pub(crate) async fn commands(
     let others: Vec<String> = subcommands.iter().map(|words| command(global, words)).collect();
 
     // With `--take-over`, nothing guards the decommission yet, so recommissioning comes before any plan.
-    let ordered = if request.operation.takes_over() { [others, plans] } else { [plans, others] };
+    let ordered = if request.takes_over() { [others, plans] } else { [plans, others] };
 
     let mut unique = Vec::new();
     for line in ordered.concat() {
@@ -93,8 +93,8 @@ fn collect_cures(
 ) -> (Vec<Change>, Vec<String>) {
     let mut changes = Vec::new();
     let mut subcommands = Vec::new();
-    if let Some(options) = with_required_options(request.options, assessment) {
-        changes.push(Change::from(request.operation.clone()).options(options));
+    if let Some(options) = with_required_options(&request.options, assessment) {
+        changes.push(Change::from(request).options(options));
     }
 
     let refused = assessment.refused();
@@ -131,7 +131,7 @@ pub(crate) async fn plan(
     rows: Option<Comparison>,
     flags: TypedFlags<'_>,
 ) -> Option<String> {
-    let flags = flags.line_for(change.goal());
+    let flags = flags.line_for(&change);
     let arguments = acceptable_plan_arguments(cluster, change, rows).await?;
     Some(command(global, format_args!("plan {arguments}{flags}")))
 }
@@ -139,7 +139,7 @@ pub(crate) async fn plan(
 /// Returns the request to review a change that nobody has asked for yet. That of a repair would count the rows
 /// of members that a quorum needs, which a suggestion is not worth.
 pub(crate) fn trial(change: Change) -> ReviewRequest<'static> {
-    if may_be_repair(change.goal()) {
+    if may_be_repair(&change) {
         return ReviewRequest::new(change).without_counting();
     }
     ReviewRequest::new(change)
@@ -152,22 +152,22 @@ async fn acceptable_plan_arguments(
     change: Change,
     mut rows: Option<Comparison>,
 ) -> Option<String> {
-    let goal = change.goal().clone();
-    let mut options = effective_options(change.chosen_options(), &goal);
+    let mut options = effective_options(&change);
     loop {
-        let request = trial(Change::from(goal.clone()).options(options));
+        let change = change.clone().options(options);
+        let request = trial(change.clone());
         let review = cluster.review(request.reusing(rows.clone())).await.ok()?;
         if review.plan.is_some() {
-            return Some(change_line(&goal, options));
+            return Some(change_line(&change));
         }
 
         let is_temporary = review.assessment.refusals().all(|f| matches!(f.retry, Some(Retry::After(_))));
         if is_temporary {
-            return Some(change_line(&goal, options) + WAIT_OPTION);
+            return Some(change_line(&change) + WAIT_OPTION);
         }
 
         // The loop ends here once there is no option left to add. The next review reuses the counts of rows.
-        options = with_required_options(options, &review.assessment)?;
+        options = with_required_options(change.chosen_options(), &review.assessment)?;
         rows = rows.or(review.assessment.rows);
     }
 }
@@ -176,10 +176,10 @@ async fn acceptable_plan_arguments(
 /// Returns `None` if there is none to add.
 ///
 /// An option that was given is never changed, and old data is never deleted unasked.
-fn with_required_options(before: Options, assessment: &Assessment) -> Option<Options> {
+fn with_required_options(before: &Options, assessment: &Assessment) -> Option<Options> {
     let asks = |choice| assessment.refusals().any(|f| f.remedies.contains(&Remedy::Choose(choice)));
 
-    let mut options = before;
+    let mut options = before.clone();
     if options.old_data == OldData::Refuse && asks(Choice::MoveOldData) {
         options.old_data = OldData::MoveAside;
     }
@@ -198,7 +198,7 @@ fn with_required_options(before: Options, assessment: &Assessment) -> Option<Opt
         }
     }
 
-    (options != before).then_some(options)
+    (options != *before).then_some(options)
 }
 
 /// Returns `true` if a change removes the one node that has short replicas, and is refused for its joins.
@@ -215,7 +215,7 @@ mod tests {
     fn only_a_suggested_repair_keeps_the_flag_that_skips_the_count() {
         let flags = TypedFlags { output: Some(Path::new("p.json")), skips_row_count: true };
 
-        assert_eq!(flags.line_for(Change::remove(["n4"]).gone().goal()), " --skip-row-count -o p.json");
-        assert_eq!(flags.line_for(Change::remove(["n4"]).goal()), " -o p.json");
+        assert_eq!(flags.line_for(&Change::remove(["n4"]).gone()), " --skip-row-count -o p.json");
+        assert_eq!(flags.line_for(&Change::remove(["n4"])), " -o p.json");
     }
 }

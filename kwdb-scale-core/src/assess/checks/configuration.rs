@@ -104,7 +104,7 @@ pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn check_extra_flags(cx: &Context<'_>) -> Vec<Problem> {
-    let installs = cx.request.operation.extra_options().install.is_some();
+    let installs = cx.request.options.install.is_some();
 
     let mut found = Vec::new();
     for (name, host) in joining_hosts(cx) {

@@ -41,7 +41,7 @@ pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
     if cx.is_repair() {
         return Some(Remedy::ReplaceDead(dead_nodes(cx)));
     }
-    if cx.request.operation.takes_over() {
+    if cx.request.takes_over() {
         let live = cx.adopted_and_up();
         return (!live.is_empty()).then_some(Remedy::Recommission(live));
     }

@@ -89,11 +89,11 @@ fn candidate_models<'a>(
     }
     let mut members: Vec<&HostName> = members.into_iter().filter_map(|node| hosts.host_of(node)).collect();
 
-    if let Some(Install::Like(model)) = request.operation.extra_options().install {
+    if let Some(Install::Like(model)) = &request.options.install {
         const MAX_LISTED_HOSTS: usize = 5;
         let names =
             Vec::from_iter(members.iter().take(MAX_LISTED_HOSTS).map(|member| member.as_str())).join(", ");
-        members.retain(|member| **member == model);
+        members.retain(|member| *member == model);
         if members.is_empty() {
             return Err((
                 format!("host {model} does not run a live member that remains"),

@@ -64,7 +64,7 @@ pub(crate) use subjects::is_installed_by;
 
 use super::{Choice, Context, Finding, OperationKind, Remedy, Retry, Risk, Severity};
 use crate::fact::Fact;
-use crate::request::Goal;
+use crate::request::Request;
 use crate::topology::HostName;
 
 /// The fact named in [`Retry::WhenFactChanges`] if a host, a node or an issuer has not answered.
@@ -236,7 +236,7 @@ impl Check {
             if severity.min(problem.at_most) == Severity::Refuse
                 && let Some(risk) = self.risk()
             {
-                problem = problem.unless_accepted(risk, &context.request.operation);
+                problem = problem.unless_accepted(risk, context.request);
             }
 
             let retry = problem.retry_in(context);
@@ -340,9 +340,9 @@ impl Problem {
         self
     }
 
-    /// Turns a refusal into a warning if `goal` accepts its risk, and otherwise says how to accept it.
-    fn unless_accepted(self, risk: &Risk, goal: &Goal) -> Self {
-        if goal.accepts(risk.name) {
+    /// Turns a refusal into a warning if `request` accepts its risk, and otherwise says how to accept it.
+    fn unless_accepted(self, risk: &Risk, request: &Request) -> Self {
+        if request.accepts(risk.name) {
             return self.evidence([format!("the request accepts that {}", risk.harm)]).warn_if(true);
         }
         let cure = risk.offer_after(self.cure.as_deref());

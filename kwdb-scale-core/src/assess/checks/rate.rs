@@ -15,7 +15,7 @@ const FULL_RANGE: u64 = 512 << 20;
 const SLOWDOWN: u64 = 10;
 
 pub(super) fn check_repair_not_slowed(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(rate) = cx.request.operation.extra_options().rate else { return Vec::new() };
+    let Some(rate) = cx.request.options.rate else { return Vec::new() };
     let current = cx.obs.rate(RECOVERY_RATE).max(cx.obs.rate(REBALANCE_RATE));
     if !cx.is_repair() || rate.bytes_per_second() >= current {
         return Vec::new();
@@ -31,7 +31,7 @@ pub(super) fn check_repair_not_slowed(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns the settings that the requested rate changes, each with the value that the operation will restore.
 fn restored_values<'a>(cx: &Context<'a>) -> Vec<(&'static str, &'a str)> {
-    if cx.request.operation.extra_options().rate.is_none() {
+    if cx.request.options.rate.is_none() {
         return Vec::new();
     }
     let names = RATE_SETTINGS.into_iter().filter(|name| *name != TIME_BUDGET || time_budget(cx).is_some());
@@ -74,7 +74,7 @@ pub(super) fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
 /// they could fail on every attempt.
 pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
     let current_rate = cx.obs.rate(REBALANCE_RATE);
-    let requested_rate = cx.request.operation.extra_options().rate?;
+    let requested_rate = cx.request.options.rate?;
     if requested_rate.bytes_per_second() <= current_rate {
         return None;
     }

@@ -48,7 +48,7 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
         );
     }
 
-    let when = match Effort::for_plan(&cx.request.operation) {
+    let when = match Effort::for_plan(cx.request) {
         Effort::Preview => "before it changes anything",
         Effort::BeforeRepair => "once the data is safe",
         _ => return vec![Problem::new(text)],
@@ -104,7 +104,7 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     let (further_advice, remedies) = match only_short_node {
         _ if cx.is_repair() => (Some(cure_before_repair(cx)), Vec::new()),
         Some(node) if is_cure => (Some(describe_cure(node)), Vec::new()),
-        _ if cx.request.operation.accepts(SHORT_REPLICAS_RISK) => (Some(OVERRIDDEN.to_owned()), Vec::new()),
+        _ if cx.request.accepts(SHORT_REPLICAS_RISK) => (Some(OVERRIDDEN.to_owned()), Vec::new()),
         _ if cx.obs.of_class(NodeClass::Dead).next().is_some() => {
             (Some(START_MEMBERS.to_owned()), Vec::new())
         }
@@ -158,9 +158,7 @@ pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
     for crash in &cx.details.earlier_crashes {
         let message = format!("no rows are counted, because in an earlier operation {}", crash.describe());
         let cure = format!("{}; to count its rows again, add --accept {CRASH_CHECK}", crash.cure());
-        problems.push(
-            Problem::new(message).cure(cure).warn_if(cx.is_repair() || cx.request.operation.takes_over()),
-        );
+        problems.push(Problem::new(message).cure(cure).warn_if(cx.is_repair() || cx.request.takes_over()));
     }
     problems
 }

@@ -20,7 +20,7 @@ pub(super) fn check_nodes_at_once(cx: &Context<'_>) -> Vec<Problem> {
     let joining = rounds(cx.request, cx.change).iter().map(|round| round.join.len()).max().unwrap_or(0);
     let together = if leaving > limit {
         format!("{leaving} nodes leave")
-    } else if joining > limit && cx.request.operation.accepts(AT_ONCE_CHECK) {
+    } else if joining > limit && cx.request.accepts(AT_ONCE_CHECK) {
         format!("{joining} nodes join")
     } else {
         let message = format!(
@@ -35,7 +35,7 @@ pub(super) fn check_nodes_at_once(cx: &Context<'_>) -> Vec<Problem> {
          lose rows",
         limit + 1
     );
-    if cx.takes_over() || cx.request.operation.accepts(AT_ONCE_CHECK) {
+    if cx.takes_over() || cx.request.accepts(AT_ONCE_CHECK) {
         return vec![Problem::new(message).warn_if(cx.takes_over())];
     }
     vec![Problem::new(message).cure("make a new plan, which has smaller batches")]

@@ -89,7 +89,7 @@ pub(super) fn check_cluster_not_read_only(cx: &Context<'_>) -> Vec<Problem> {
         TS_REBALANCE
     } else if switches_repair_on(cx.obs, cx.request) == Ok(true) {
         TS_DEAD_REBALANCE
-    } else if cx.request.operation.extra_options().rate.is_some() {
+    } else if cx.request.options.rate.is_some() {
         RECOVERY_RATE
     } else {
         return Vec::new();

@@ -449,7 +449,7 @@ fn fuller_copy_obstacle(cx: &Context<'_>, node: NodeId) -> Option<(String, &'sta
         return None;
     }
     let has_lasting_gap = |rows: &Comparison| !rows.not_compared.is_empty() && !rows.may_reach_more_later();
-    let compares_all = Effort::for_plan(&cx.request.operation).precedes_proof()
+    let compares_all = Effort::for_plan(cx.request).precedes_proof()
         && !cx.details.rows.as_ref().is_some_and(has_lasting_gap);
 
     let why = if cx.details.fuller_copies.contains(&node) {

@@ -1,5 +1,7 @@
 //! Checks that no stream would lose rows.
 
+use std::collections::BTreeSet;
+
 use super::Problem;
 use crate::assess::Context;
 pub(crate) use crate::assess::streams::{SWITCH_STREAMS_OFF, enabled_streams};
@@ -8,8 +10,8 @@ use crate::request::{Goal, STREAMS_RISK};
 use crate::rows::StreamRow;
 
 /// Returns `true` if enabled streams only cause a warning.
-pub(crate) fn ignores_streams(goal: &Goal) -> bool {
-    goal.is_repair() || goal.accepts(STREAMS_RISK)
+pub(crate) fn ignores_streams(goal: &Goal, accepted: &BTreeSet<String>) -> bool {
+    goal.is_repair() || accepted.contains(STREAMS_RISK)
 }
 
 fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
@@ -26,7 +28,7 @@ fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
 }
 
 pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
-    if ignores_streams(&cx.request.operation) {
+    if ignores_streams(&cx.request.operation, &cx.request.options.accepted) {
         return Vec::new();
     }
 
@@ -38,7 +40,9 @@ pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn warn_ignored(cx: &Context<'_>) -> Vec<Problem> {
     let found = match &cx.details.streams {
         None => Some(Problem::new("the FactSource does not report streams, so their targets may miss rows")),
-        Some(streams) if ignores_streams(&cx.request.operation) => enabled_streams_problem(streams),
+        Some(streams) if ignores_streams(&cx.request.operation, &cx.request.options.accepted) => {
+            enabled_streams_problem(streams)
+        }
         Some(_) => None,
     };
     Vec::from_iter(found.map(|problem| problem.cure(SWITCH_STREAMS_OFF)))

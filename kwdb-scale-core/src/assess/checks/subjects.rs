@@ -35,7 +35,7 @@ pub(super) fn lacks_unit(facts: &HostFacts) -> bool {
 /// Returns `true` if the request installs KWDB on this host. Checks that need the installation are then
 /// deferred until just before the node's first start.
 pub(crate) fn is_installed_by(request: &Request, facts: &HostFacts) -> bool {
-    request.operation.extra_options().install.is_some()
+    request.options.install.is_some()
         && facts.machine.as_deref().is_some_and(|machine| {
             machine.unit == Fact::Known(None) && !matches!(machine.owner, Owner::Container { .. })
         })

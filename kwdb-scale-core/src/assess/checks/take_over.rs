@@ -10,7 +10,7 @@ use crate::policy::is_default;
 use crate::topology::{NodeClass, format_node_ids};
 
 pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
-    if !cx.request.operation.takes_over() {
+    if !cx.request.takes_over() {
         return Vec::new();
     }
 
@@ -70,7 +70,7 @@ pub(super) fn recommission_first(cx: &Context<'_>, cure: &str) -> String {
 }
 
 pub(super) fn warn_changed_settings(cx: &Context<'_>) -> Vec<Problem> {
-    if !cx.request.operation.takes_over() {
+    if !cx.request.takes_over() {
         return Vec::new();
     }
     let Fact::Known(settings) = &cx.obs.settings else { return Vec::new() };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::projection::Projection;
 use super::{Round, rounds};
 use crate::assess::{Change, Check, Context, Finding, Severity, When, catalogue};
-use crate::request::{Goal, NodeRef, Request};
+use crate::request::{Goal, NodeRef};
 
 const ONLY_BETWEEN: &str = "this was found only for a round, and not for the change as a whole";
 
@@ -39,7 +39,7 @@ impl RoundFindings {
         let mut projection = Projection::new(whole.obs);
         let mut request = whole.request.clone();
         for (round, number) in rounds.iter().zip(1..) {
-            request.operation = goal_of(round, whole.request);
+            request.operation = goal_of(round);
             let change = Change::new(round.join.clone(), round.leave.clone());
             let cx = projection.context(whole, &request, &change);
             for check in &due {
@@ -95,9 +95,9 @@ impl RoundFindings {
     }
 }
 
-fn goal_of(round: &Round, whole: &Request) -> Goal {
+fn goal_of(round: &Round) -> Goal {
     let nodes = round.leave.iter().copied().map(NodeRef::Id).collect();
-    Goal::Replace { nodes, hosts: round.join.clone() }.with(whole.operation.extra_options())
+    Goal::Replace { nodes, hosts: round.join.clone() }
 }
 
 fn name_rounds(numbers: &[usize]) -> String {

@@ -76,19 +76,19 @@ impl Ledger {
         if hosts.is_empty() && nodes.is_empty() {
             hosts.clone_from(&self.plan.change.add);
         }
-        let operation = Goal::Replace { nodes, hosts }.accepting(self.goal.extra_options().accepted);
-        Request { operation, ..self.plan.request.clone() }
+        self.request_for(Goal::Replace { nodes, hosts })
     }
 
     pub(in crate::execute) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
         let Options { finish, drain, pace, batch, .. } = self.plan.request.options;
         let goal = Goal::ScaleIn { nodes: nodes.into_iter().map(NodeRef::Id).collect() };
         // The size of the batches was judged at the start, and no resume can change it.
-        let goal = goal.accepting([AT_ONCE_CHECK]);
+        let mut accepted = self.accepted.clone();
+        accepted.insert(AT_ONCE_CHECK.to_owned());
         Request {
-            operation: goal.accepting(self.goal.extra_options().accepted),
+            operation: goal,
             inventory: self.plan.request.inventory.clone(),
-            options: Options { finish, drain, pace, batch, ..Options::default() },
+            options: Options { finish, drain, pace, batch, accepted, ..Options::default() },
         }
     }
 

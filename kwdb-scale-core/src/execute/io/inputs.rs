@@ -147,7 +147,7 @@ async fn gather_and_check(
         return judged;
     }
 
-    if !request.operation.accepts(CRASH_CHECK) {
+    if !request.accepts(CRASH_CHECK) {
         details.earlier_crashes = caller.earlier_crashes(observation).await;
     }
     // A repair does not count the nodes that are gone.
@@ -155,7 +155,7 @@ async fn gather_and_check(
         details.earlier_crashes.retain(|crash| !assessment.change.remove.contains(&crash.node));
     }
     if details.earlier_crashes.is_empty() {
-        details.rows = caller.compare_rows(observation, Effort::for_plan(&request.operation)).await;
+        details.rows = caller.compare_rows(observation, Effort::for_plan(request)).await;
     }
     with_rules_of(caller, &own_findings, run_checks(when, observation, &details, request, policy))
 }

@@ -181,7 +181,7 @@ pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Opti
     let joined_hooks = may_stay.map(|node| (Hook::Joined, node));
     let candidates = removed_hooks.chain(joined_hooks);
 
-    let configured_hooks = ledger.goal.extra_options().hooks;
+    let configured_hooks = &ledger.plan.request.options.hooks;
     let mut due = candidates
         .filter(|(hook, node)| configured_hooks.contains(hook) && has_yet_to_start(state, *hook, *node));
 

@@ -205,7 +205,6 @@ fn nodes_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
 /// Returns the hosts that may join and the nodes that may leave according to the request.
 fn requested_changes(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
     match goal {
-        Goal::WithOptions { goal, .. } => requested_changes(case, goal),
         Goal::ScaleOut { hosts } => (hosts.clone(), BTreeSet::new()),
         Goal::ScaleIn { nodes } => (Vec::new(), resolve_nodes(case, nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {

@@ -71,7 +71,7 @@ fn due_hooks(case: &Case<'_>) -> Vec<DueHook> {
         }
     }
 
-    let requested = case.plan.request.operation.extra_options().hooks;
+    let requested = &case.plan.request.options.hooks;
     due.retain(|due| requested.contains(&due.hook));
     due
 }

@@ -243,20 +243,17 @@ impl<'a> Case<'a> {
 
     /// Returns `true` if the request states that the machines of the leaving nodes will not come back.
     fn is_repair(&self) -> bool {
-        matches!(self.plan.request.operation.base(), Goal::ScaleInGone { .. } | Goal::ReplaceGone { .. })
+        matches!(self.plan.request.operation, Goal::ScaleInGone { .. } | Goal::ReplaceGone { .. })
     }
 
     /// Returns `true` if the request replaces nodes one by one, alternating joins and removals.
     fn is_one_by_one(&self) -> bool {
-        matches!(
-            self.plan.request.operation.base(),
-            Goal::ReplaceOneByOne { .. } | Goal::ReachOneByOne { .. }
-        )
+        matches!(self.plan.request.operation, Goal::ReplaceOneByOne { .. } | Goal::ReachOneByOne { .. })
     }
 
     /// Returns the number of nodes whose mark is taken over. They count as members before the plan.
     fn adopted_count(&self) -> usize {
-        if self.plan.request.operation.extra_options().take_over { self.plan.leaving.len() } else { 0 }
+        if self.plan.request.options.take_over { self.plan.leaving.len() } else { 0 }
     }
 
     fn removes_as_dead(&self, node: NodeId) -> bool {

@@ -329,7 +329,7 @@ fn parent_directory(path: &str) -> Option<&str> {
 fn check_install_as_asked(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::Install { host, installation } = step else { continue };
-        if case.plan.request.operation.extra_options().install.is_none() {
+        if case.plan.request.options.install.is_none() {
             report.in_step(index, format!("KWDB is installed on host {host} unasked"));
         }
         if !case.joins().any(|join| join.host == host && join.index > index) {
@@ -622,7 +622,7 @@ fn is_work(step: &Step) -> bool {
 /// Checks that a plan with `--rate` sets each rate setting once, before it adds or removes nodes, and
 /// restores it afterwards. A plan without a rate must not touch these settings.
 fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
-    let requested = case.plan.request.operation.extra_options().rate;
+    let requested = case.plan.request.options.rate;
     let rate = if case.plan.steps.is_empty() { None } else { requested.map(String::from) };
     let work: Vec<usize> = case.steps().filter(|(_, step)| is_work(step)).map(|(index, _)| index).collect();
 

@@ -1,6 +1,8 @@
 //! Tests the checks on disks, on cluster settings, and on nodes that share a machine.
 
+use crate::support::Asked;
 use kwdb_scale_core::assess::Severity;
+use kwdb_scale_core::request::Options;
 use kwdb_scale_core::topology::Address;
 
 use super::{assert_findings, case};
@@ -113,7 +115,11 @@ fn first_node_that_shares_a_machine_is_refused_unless_that_is_accepted() {
 
     cluster.node_row(2).address = beside_host_6(26252);
     assert_eq!(severity(&cluster, scale_out(&[6])), Some(Severity::Refuse));
-    assert_eq!(severity(&cluster, scale_out(&[6]).accepting(["locality-machine"])), Some(Severity::Warn));
+    let accepting = Options { accepted: ["locality-machine".to_owned()].into(), ..Options::default() };
+    assert_eq!(
+        cluster.assess(Asked(scale_out(&[6]), accepting)).verdicts()["locality-machine"],
+        Severity::Warn
+    );
 
     // The cluster has that risk already, as KWDB's installer can leave it.
     cluster.node_row(3).address = beside_host_6(26253);

@@ -1,10 +1,10 @@
 //! Tests the checks on how KWDB is installed on a new host, or will be.
 
+use crate::support::{Asked, with_install};
 use kwdb_scale_core::assess::{Assessment, Severity};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{InstallMethod, Installed, Machine, System, UNIT, Unit};
 use kwdb_scale_core::owner::Owner;
-use kwdb_scale_core::request::{ExtraOptions, Goal, Install};
 use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::StartMode;
 
@@ -76,8 +76,8 @@ fn run_by_systemd(machine: &mut Machine) -> &mut Unit {
     unit
 }
 
-fn scale_out_with_install() -> Goal {
-    scale_out(&[NEW_HOST]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember)))
+fn scale_out_with_install() -> Asked {
+    with_install(scale_out(&[NEW_HOST]))
 }
 
 #[track_caller]

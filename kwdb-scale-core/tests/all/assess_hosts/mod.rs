@@ -13,6 +13,7 @@ mod old_data;
 mod owners;
 mod services;
 
+use crate::support::Asked;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{
@@ -22,7 +23,6 @@ use kwdb_scale_core::observation::{Observation, Reach, Service};
 use kwdb_scale_core::owner::{Described, StartLine};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::PortState;
-use kwdb_scale_core::request::Goal;
 use kwdb_scale_core::topology::{Address, StartMode};
 
 use crate::support::{
@@ -114,16 +114,16 @@ impl Scene {
         observation
     }
 
-    fn assess(&self, operation: Goal) -> Assessment {
+    fn assess(&self, operation: impl Into<Asked>) -> Assessment {
         assess(&self.observe(), &self.cluster.request(operation), &Policy::default())
     }
 
-    fn finding(&self, operation: Goal, check: &str) -> Option<Finding> {
+    fn finding(&self, operation: impl Into<Asked>, check: &str) -> Option<Finding> {
         self.assess(operation).findings.into_iter().find(|finding| finding.check == check)
     }
 
     #[track_caller]
-    fn assert_allows(&self, operation: Goal) {
+    fn assert_allows(&self, operation: impl Into<Asked>) {
         let assessment = self.assess(operation);
         assert!(!assessment.refused(), "{:#?}", assessment.findings);
     }
@@ -137,7 +137,13 @@ impl Scene {
     /// Asserts that there is exactly one warning, refusal or `host-untold` finding, with this check and
     /// severity, and that it contains all of `words`.
     #[track_caller]
-    fn assert_only_finding(&self, operation: Goal, severity: Severity, check: &str, words: &[&str]) {
+    fn assert_only_finding(
+        &self,
+        operation: impl Into<Asked>,
+        severity: Severity,
+        check: &str,
+        words: &[&str],
+    ) {
         let assessment = self.assess(operation);
         let all: Vec<String> = assessment
             .findings

@@ -8,9 +8,7 @@ use kwdb_scale_core::assess::OperationKind;
 use kwdb_scale_core::plan::{Plan, check};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::Means;
-use kwdb_scale_core::request::{
-    ExtraOptions, Finish, Goal, NodeRef, OldData, Options, Redistribution, Request,
-};
+use kwdb_scale_core::request::{Finish, Goal, NodeRef, OldData, Options, Redistribution, Request};
 use kwdb_scale_core::rows::SettingRow;
 use kwdb_scale_core::topology::{Locality, NodeId, StartMode, StoreId};
 use proptest::prelude::*;
@@ -249,9 +247,8 @@ fn repairs() -> impl Strategy<Value = Recipe> {
 /// Generates scale-ins of a marked node, which is either empty or taken over.
 fn removals_of_marked_nodes() -> impl Strategy<Value = Recipe> {
     (recipes_with_oddities(2), 4..6_u32, any::<bool>()).prop_map(|(mut recipe, marked, is_empty)| {
-        let mut options = ExtraOptions::default();
-        options.take_over = !is_empty;
-        recipe.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(marked))] }.with(options);
+        recipe.options.take_over = !is_empty;
+        recipe.operation = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(marked))] };
 
         recipe.members = marked;
         recipe.odd.push(Oddity::Marked(marked));

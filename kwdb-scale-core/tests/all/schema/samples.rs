@@ -18,7 +18,7 @@ use kwdb_scale_core::plan::{OldDirectory, OldEntry, Plan, Step};
 use kwdb_scale_core::ports::{
     AuthorityFacts, AuthorityKeyFile, HostFacts, Means, PortErrorKind, PortState, StoreContent,
 };
-use kwdb_scale_core::request::{Certificates, ExtraOptions, Install, Streams};
+use kwdb_scale_core::request::{Certificates, Install};
 use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
 use kwdb_scale_core::warning::{Warning, WarningKind};
@@ -54,17 +54,16 @@ pub(super) fn sample_plans() -> Vec<Plan> {
 
     for install in [Install::LikeAnyMember, Install::Like(host(1))] {
         let mut plan = fixture::scale_out().plan;
-        plan.request.operation = plan.request.operation.with(ExtraOptions::default().install(Some(install)));
+        plan.request.options.install = Some(install);
         plans.push(plan);
     }
 
     // This plan, a scale-in, gets the optional fields and the rare variants. It need not make sense.
     let odd = &mut plans[SCALE_IN_SAMPLE];
-    let mut options = ExtraOptions::default().streams(Streams::Ignore);
+    let options = &mut odd.request.options;
     options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
     options.take_over = true;
-    options.accepted.extend(["count-crashed", "replica-rows"].map(str::to_owned));
-    odd.request.operation = odd.request.operation.with(options);
+    options.accepted.extend(["count-crashed", "replica-rows", "streams"].map(str::to_owned));
     odd.steps.push(Step::Hook { hook: Hook::Leaving, node: NodeId(4).into() });
     odd.steps.extend([Step::Enable { host: host(5) }, fixture::install(5)]);
 

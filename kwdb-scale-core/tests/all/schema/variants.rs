@@ -7,10 +7,11 @@ use kwdb_scale_core::execute::{Act, ActResult, Cancel, End, Progress, Record, St
 use kwdb_scale_core::observation::Service;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::ports::PortErrorKind;
-use kwdb_scale_core::request::{Certificates, Finish, Goal, NodeRef, OldData, Pace, Redistribution};
+use kwdb_scale_core::request::{Certificates, Finish, NodeRef, OldData, Pace, Redistribution};
 use kwdb_scale_core::rows::RangeKind;
+use kwdb_scale_core::stored::StoredChange;
 use kwdb_scale_core::topology::NodeClass;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::samples::{
     json_values, sample_acts, sample_ends, sample_events, sample_plans, sample_records, variants,
@@ -39,6 +40,13 @@ fn schema_variants(name: &str, pointer: &str) -> BTreeSet<String> {
         .collect()
 }
 
+/// The stored form of a goal is private, so its variants come from the error about an unknown one.
+fn stored_goals() -> BTreeSet<String> {
+    let error = serde_json::from_value::<StoredChange>(json!({"goal": "?"})).unwrap_err().to_string();
+    let (_, expected) = error.split_once("expected one of").unwrap();
+    expected.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
 #[track_caller]
 fn assert_schema_has_variants(of_type: BTreeSet<String>, name: &str, pointer: &str) {
     assert_eq!(of_type, schema_variants(name, pointer), "{name}{pointer}");
@@ -49,7 +57,7 @@ fn assert_schema_has_variants(of_type: BTreeSet<String>, name: &str, pointer: &s
 #[test]
 fn variants_of_types_and_schemas_agree() {
     assert_schema_has_variants(variants::<Step>(), "plan", "/$defs/step");
-    assert_schema_has_variants(variants::<Goal>(), "plan", "/$defs/request/properties/operation");
+    assert_schema_has_variants(stored_goals(), "plan", "/$defs/request/properties/operation");
     assert_schema_has_variants(
         variants::<Redistribution>(),
         "plan",
@@ -119,10 +127,11 @@ fn variant_names(values: Vec<Value>) -> BTreeSet<String> {
 #[test]
 fn sample_values_cover_every_variant() {
     let steps: Vec<Step> = sample_plans().into_iter().flat_map(|p| p.steps).collect();
-    let operations: Vec<Goal> = sample_plans().into_iter().map(|p| p.request.operation).collect();
+    let operations =
+        sample_plans().into_iter().map(|plan| json!(plan.request)["operation"].clone()).collect();
 
     assert_eq!(variant_names(json_values(&steps)), variants::<Step>());
-    assert_eq!(variant_names(json_values(&operations)), variants::<Goal>());
+    assert_eq!(variant_names(operations), stored_goals());
     assert_eq!(variant_names(json_values(&sample_acts())), variants::<Act>());
     assert_eq!(variant_names(json_values(&sample_ends())), variants::<End>());
     assert_eq!(variant_names(json_values(&sample_records())), variants::<Record>());

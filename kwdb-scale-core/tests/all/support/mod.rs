@@ -14,6 +14,7 @@ use kwdb_scale_core::health::needed;
 use kwdb_scale_core::observation::{Observation, Reply};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{HostFacts, Means, StoreContent, StoreFacts};
+use kwdb_scale_core::request::Install;
 use kwdb_scale_core::request::{Goal, Inventory, InventoryHost, NodeRef, Options, Request};
 use kwdb_scale_core::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, SettingRow, StoreRow,
@@ -433,13 +434,28 @@ impl Cluster {
         Observation { means: self.means.clone(), owned: self.hosts_run_by_service.clone(), ..observation }
     }
 
-    pub fn request(&self, operation: Goal) -> Request {
-        Request { operation, inventory: self.inventory.clone(), options: Options::default() }
+    pub fn request(&self, asked: impl Into<Asked>) -> Request {
+        let Asked(operation, options) = asked.into();
+        Request { operation, inventory: self.inventory.clone(), options }
     }
 
-    pub fn assess(&self, operation: Goal) -> Assessment {
+    pub fn assess(&self, operation: impl Into<Asked>) -> Assessment {
         assess(&self.observe(), &self.request(operation), &Policy::default())
     }
+}
+
+/// A goal with its options.
+#[derive(Clone)]
+pub struct Asked(pub Goal, pub Options);
+
+impl From<Goal> for Asked {
+    fn from(goal: Goal) -> Self {
+        Self(goal, Options::default())
+    }
+}
+
+pub fn with_install(goal: Goal) -> Asked {
+    Asked(goal, Options { install: Some(Install::LikeAnyMember), ..Options::default() })
 }
 
 pub fn uninspected_host(node: u32) -> HostFacts {

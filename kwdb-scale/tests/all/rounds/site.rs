@@ -86,8 +86,11 @@ impl Site {
     /// A simulated host does not report its disk, so this adds the disks of the new hosts.
     pub(super) async fn assess(&self, change: &Change) -> Assessment {
         let operation = change.goal().clone();
-        let request =
-            Request { operation, inventory: self.world.inventory(), options: change.chosen_options() };
+        let request = Request {
+            operation,
+            inventory: self.world.inventory(),
+            options: change.chosen_options().clone(),
+        };
         let mut observation = self.world.ports().observe(&request).await.unwrap();
 
         for host in request.operation.joining() {

@@ -42,7 +42,7 @@ async fn plan_of_earlier_release(plant: &Plant) -> Plan {
     let accepting = plant.cluster.plan(scale_in().accept("nodes-at-once")).await.unwrap();
 
     let mut plan = (*accepting).clone();
-    plan.request.operation = scale_in().goal().clone();
+    plan.request.options.accepted.clear();
     plan.findings.retain(|finding| finding.check != "nodes-at-once");
     plan.id = plan.content_id().unwrap();
     plan.into()

@@ -33,7 +33,7 @@ fn only_a_risk_can_be_accepted() {
         let Command::Plan { options, change } = Cli::try_parse_from(line.split(' ')).unwrap().command else {
             panic!("not a plan")
         };
-        options.goal(&change)
+        options.change(&change).goal().clone()
     };
     assert_eq!(
         goal_of("kwscale plan scale-in --accept streams,replica-rows 4"),
@@ -131,7 +131,7 @@ fn formatting_a_parsed_change_gives_the_same_arguments() {
     ] {
         let cli = Cli::try_parse_from(format!("kwscale plan {line}").split(' ')).unwrap();
         let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-        assert_eq!(change_line(&options.goal(&change), options.options()), line);
+        assert_eq!(change_line(&options.change(&change)), line);
     }
 }
 

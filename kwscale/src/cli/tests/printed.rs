@@ -93,6 +93,6 @@ fn printed_list_of_names_can_be_pasted_with_or_without_quotes() {
     for names in [unquoted, quoted] {
         let cli = Cli::parse_from([&["kwscale", "plan", "scale-in"], names].concat());
         let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-        assert_eq!(change_line(&options.goal(&change), options.options()), "scale-in n3 n5");
+        assert_eq!(change_line(&options.change(&change)), "scale-in n3 n5");
     }
 }

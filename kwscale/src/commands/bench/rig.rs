@@ -167,7 +167,7 @@ impl<'a> Rig<'a> {
         }
 
         let review = self.cluster.review(ReviewRequest::new(change).patience(REVIEW_PATIENCE)).await?;
-        let change_arguments = change_line(&review.request.operation, review.request.options);
+        let change_arguments = change_line(&Change::from(&review.request));
         let forecast = review.forecast.clone();
 
         // This fails if the change is refused. The plan itself is made again by the program that is measured.

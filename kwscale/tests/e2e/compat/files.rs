@@ -10,6 +10,7 @@ use kwdb_scale_core::execute::journal::encode;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Fingerprint, Plan, check};
 use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::request::Request;
 use kwdb_scale_core::request::{Certificates, Finish, OldData, Options, Pace, Redistribution};
 use serde_json::Value;
 
@@ -118,12 +119,14 @@ pub(crate) fn omitted_fields_keep_their_defaults(_: &Case) {
         certificates: Certificates::Present,
         pace: Pace::Tail,
         batch: None,
+        ..Options::default()
     };
     assert_eq!(plan.request.options, options);
 
     // Files may leave out the whole table, or any key of it.
     assert_eq!(serde_json::from_str::<Policy>("{}").unwrap(), policy);
-    assert_eq!(serde_json::from_str::<Options>("{}").unwrap(), options);
+    let bare = r#"{"operation": {"scale_in": {"nodes": []}}, "inventory": {"hosts": {}}, "options": {}}"#;
+    assert_eq!(serde_json::from_str::<Request>(bare).unwrap().options, options);
 }
 
 pub(crate) fn kwscale_shows_every_plan(case: &Case) {

@@ -193,7 +193,8 @@ async fn run(world: &World, ports: Ports, operation: Goal, options: Options) {
 async fn run_and_write(dir: &Path, name: &str, world: &World, operation: Goal, options: Options) {
     let ports = world.ports();
     if options.old_data != OldData::Refuse || !options.certificates.is_present() {
-        let request = Request { operation: operation.clone(), inventory: world.inventory(), options };
+        let request =
+            Request { operation: operation.clone(), inventory: world.inventory(), options: options.clone() };
         let seen = world.fork().ports().observe(&request).await.unwrap();
         let text = serde_json::to_string(&seen).unwrap();
         fs::write(dir.join(format!("observation-{name}.json")), text + "\n").unwrap();

@@ -53,7 +53,7 @@ pub async fn observe_hosts(
 
     if let Some(lifecycle) = lifecycle
         && let Some(request) = request
-        && request.operation.extra_options().install.is_some()
+        && request.options.install.is_some()
     {
         plan_installations(lifecycle, request, observation).await;
     }

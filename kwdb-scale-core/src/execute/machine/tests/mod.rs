@@ -28,10 +28,8 @@ fn scale_in_of(nodes: &[u32]) -> Goal {
     Goal::ScaleIn { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
 }
 
-fn with_hooks(goal: Goal) -> Goal {
-    let mut options = goal.extra_options();
-    options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
-    goal.with(options)
+fn with_hooks() -> Options {
+    Options { hooks: [Hook::Joined, Hook::Leaving, Hook::Removed].into(), ..Options::default() }
 }
 
 fn stop_reason(end: &End) -> Option<StopReason> {

@@ -54,19 +54,16 @@ fn trouble() -> impl Strategy<Value = Trouble> {
 /// Returns a scale-in of node 5, during which the guard is needed: ranges go from five replicas to three.
 fn removal_of_node_5() -> Run {
     let world = World::with_factor_of_five();
-    let plan = make_plan(&world, with_hooks(scale_in_of(&[5])));
+    let plan = make_plan_with(with_hooks(), &world, scale_in_of(&[5]));
     Run::new(world, plan)
 }
 
 /// Returns a replacement with most kinds of actions.
 fn replacement_run() -> Run {
     let world = World::new(4);
-    let goal = with_hooks(Goal::Replace { nodes: vec![NodeRef::Id(NodeId(4))], hosts: vec![host(8)] });
-    let options = Options {
-        drain: true,
-        redistribution: crate::request::Redistribution::OffDuring,
-        ..Options::default()
-    };
+    let goal = Goal::Replace { nodes: vec![NodeRef::Id(NodeId(4))], hosts: vec![host(8)] };
+    let options =
+        Options { drain: true, redistribution: crate::request::Redistribution::OffDuring, ..with_hooks() };
     let plan = make_plan_with(options, &world, goal);
     Run::new(world, plan)
 }
@@ -126,10 +123,9 @@ fn failure_of_the_shared_store_is_safe_at_every_record() {
 /// stays up, and no hook runs.
 #[test]
 fn pause_during_a_store_outage_prevents_the_pending_hook_or_stop() {
-    let removal = scale_in_of(&[4]);
-
-    for goal in [removal.clone(), with_hooks(removal)] {
-        let start = || Run::new(World::new(4), make_plan(&World::new(4), goal.clone()));
+    for options in [Options::default(), with_hooks()] {
+        let start =
+            || Run::new(World::new(4), make_plan_with(options.clone(), &World::new(4), scale_in_of(&[4])));
         // A first run finds the position of the hook or the stop in the journal.
         let (_, _, records) = start().run_to_end();
         let delayed_record = records.iter().position(|record| {

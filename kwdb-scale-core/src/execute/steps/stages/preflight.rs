@@ -21,7 +21,7 @@ use crate::journal::StopReason;
 use crate::observation::{Observation, full_survey, view_survey};
 use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
 use crate::policy::TS_REBALANCE;
-use crate::request::{Redistribution, Request};
+use crate::request::Redistribution;
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
 /// Number of polls that must find a mismatch before the plan is refused. At the default interval of 2 s, they
@@ -45,8 +45,7 @@ pub(in crate::execute) fn hosts_to_inspect(plan: &Plan) -> Vec<HostName> {
 
 pub(in crate::execute) fn checks(state: &State) -> Checks {
     let ledger = &state.ledger;
-    let operation = ledger.goal.joining_in_order(&ledger.plan.change.add);
-    let request = Request { operation, ..ledger.plan.request.clone() };
+    let request = ledger.request_for(ledger.plan.request.operation.joining_in_order(&ledger.plan.change.add));
     // The planner has already confirmed from the journals that these nodes were stopped gracefully.
     let cleared = ledger.plan.steps.iter().flat_map(|step| match step {
         Step::ClearData { nodes, .. } => nodes.as_slice(),
@@ -178,7 +177,7 @@ fn compare_or_admit(ctx: &mut Ctx<'_>, plan: &Plan) -> Verdict {
     }
 
     let mut outcome = String::from("the cluster is as it was when the plan was made");
-    let must_compare = rows::is_due_before_move(ctx.state, ctx.obs) && !plan.request.operation.takes_over();
+    let must_compare = rows::is_due_before_move(ctx.state, ctx.obs) && !plan.request.takes_over();
     if must_compare && !ctx.state.comparisons.has_proof() {
         if !ctx.state.ending.is_pausing() {
             return Verdict::Compare(Occasion::Move);

@@ -39,7 +39,7 @@ const CLEARED_POLL: SignedDuration = SignedDuration::from_millis(500);
 pub(in crate::execute) fn build_poll(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.temporary_settings().into_keys().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
-    if !state.ledger.goal.extra_options().hooks.is_empty() {
+    if !state.ledger.plan.request.options.hooks.is_empty() {
         first.push(Query::Stores);
     }
     if !names.is_empty() {
@@ -219,7 +219,7 @@ fn describe_marks(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>, removed: &BT
              take it over again, or recommission {list}"
         );
     }
-    if ledger.plan.request.operation.takes_over() && ledger.admitted && removed.is_empty() {
+    if ledger.plan.request.takes_over() && ledger.admitted && removed.is_empty() {
         return format!(
             "the mark that was taken over has been removed, and is not set again: recommissioned {}",
             names(ledger, &ledger.marked)
@@ -442,7 +442,7 @@ pub(in crate::execute) fn final_warnings(state: &State) -> Vec<Warning> {
         warnings.push(Warning::new(WarningKind::KeysLeft, text));
     }
 
-    if ledger.goal.extra_options().hooks.contains(&Hook::Removed) {
+    if ledger.plan.request.options.hooks.contains(&Hook::Removed) {
         for node in ledger.stopped.iter().filter(|node| state.roster.is_leaving(**node)) {
             let name = name(ledger, *node);
             let text =

@@ -15,7 +15,8 @@ const MARGIN: SignedDuration = SignedDuration::from_mins(1);
 
 /// Returns what to do instead of starting or stopping a node, or `None` to go ahead.
 pub(in crate::execute) fn block_if_enabled(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let is_ignored = ignores_streams(&ctx.state.ledger.goal);
+    let ledger = &ctx.state.ledger;
+    let is_ignored = ignores_streams(&ledger.plan.request.operation, ledger.accepted());
     let enabled = match ctx.details().streams? {
         Fact::Known(streams) => enabled_streams(&streams),
         Fact::Unknown(_) if is_ignored => None,

@@ -1,11 +1,12 @@
 //! Tests that the last copy of the CA's key does not leave with its host.
 
+use crate::support::with_install;
 use kwdb_scale_core::assess::Severity;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{AuthorityKey, CertificateFile, KeyMatch, Peers};
 use kwdb_scale_core::owner::Owner;
 use kwdb_scale_core::ports::{AuthorityFacts, AuthorityKeyFile};
-use kwdb_scale_core::request::{ExtraOptions, Goal, Install};
+use kwdb_scale_core::request::Goal;
 
 use super::{
     CA_KEY_DIGIT, SHA256_DIGITS, ca_key_with_mode, file_named, refusals_with_ca, set_key_match,
@@ -233,8 +234,7 @@ fn installed_host_inherits_the_installers_list_of_peers() {
     let replacement = replace(&[5], &[NEW_HOST]);
     assert!(scene.finding(replacement.clone(), "ca-key-last").is_some());
 
-    let install = ExtraOptions::default().install(Some(Install::LikeAnyMember));
-    assert_eq!(scene.finding(replacement.with(install), "ca-key-last"), None);
+    assert_eq!(scene.finding(with_install(replacement), "ca-key-last"), None);
 }
 
 #[test]

@@ -1,0 +1,239 @@
+//! The stored form of a request, which keeps some of its options in a wrapper around the goal.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::hook::Hook;
+use crate::request::{
+    Certificates, Finish, Goal, Install, Inventory, NodeRef, OldData, Options, Pace, Rate, Redistribution,
+    Request, SHORT_REPLICAS_RISK, STREAMS_RISK, ShortReplicas, Streams,
+};
+use crate::topology::HostName;
+
+/// A goal and its options, in the form that they have in JSON.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct StoredChange {
+    goal: StoredGoal,
+    #[serde(default)]
+    options: OuterOptions,
+}
+
+#[derive(Deserialize, Serialize)]
+struct StoredRequest {
+    operation: StoredGoal,
+    inventory: Inventory,
+    #[serde(default)]
+    options: OuterOptions,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum StoredGoal {
+    ScaleOut { hosts: Vec<HostName> },
+    ScaleIn { nodes: Vec<NodeRef> },
+    Replace { nodes: Vec<NodeRef>, hosts: Vec<HostName> },
+    Reach { members: Vec<HostName> },
+    ScaleInGone { nodes: Vec<NodeRef> },
+    ReplaceGone { nodes: Vec<NodeRef>, hosts: Vec<HostName> },
+    ReplaceOneByOne { nodes: Vec<NodeRef>, hosts: Vec<HostName> },
+    ReachOneByOne { members: Vec<HostName> },
+    WithOptions { goal: Box<Self>, options: WrappedOptions },
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(default)]
+struct OuterOptions {
+    redistribution: Redistribution,
+    finish: Finish,
+    await_balance: bool,
+    drain: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    old_data: OldData,
+    #[serde(skip_serializing_if = "is_default")]
+    certificates: Certificates,
+    #[serde(skip_serializing_if = "is_default")]
+    pace: Pace,
+    #[serde(skip_serializing_if = "is_default")]
+    batch: Option<NonZeroU32>,
+}
+
+/// A new option belongs here, where a release that does not know it refuses the plan instead of ignoring it.
+#[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+struct WrappedOptions {
+    #[serde(skip_serializing_if = "is_default")]
+    streams: Streams,
+    #[serde(skip_serializing_if = "is_default")]
+    install: Option<Install>,
+    #[serde(skip_serializing_if = "is_default")]
+    rate: Option<Rate>,
+    #[serde(skip_serializing_if = "is_default")]
+    hooks: BTreeSet<Hook>,
+    #[serde(skip_serializing_if = "is_default")]
+    take_over: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    unlisted_gone: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    short_replicas: ShortReplicas,
+    /// The risks other than the two that have fields of their own.
+    #[serde(skip_serializing_if = "is_default")]
+    accepted: BTreeSet<String>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl StoredChange {
+    /// Creates the stored form.
+    pub fn new(goal: Goal, options: Options) -> Self {
+        let (options, wrapped) = split(options);
+
+        let mut goal = StoredGoal::from(goal);
+        if !is_default(&wrapped) {
+            goal = StoredGoal::WithOptions { goal: Box::new(goal), options: wrapped };
+        }
+        Self { goal, options }
+    }
+
+    /// Returns the goal and the options.
+    pub fn into_parts(self) -> (Goal, Options) {
+        let (goal, wrapped) = self.goal.unwrap_options();
+        (goal, join(self.options, wrapped))
+    }
+}
+
+impl Serialize for Request {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { operation, inventory, options } = self.clone();
+        let StoredChange { goal, options } = StoredChange::new(operation, options);
+        StoredRequest { operation: goal, inventory, options }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Request {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let StoredRequest { operation, inventory, options } = StoredRequest::deserialize(deserializer)?;
+        let (operation, options) = StoredChange { goal: operation, options }.into_parts();
+        Ok(Self { operation, inventory, options })
+    }
+}
+
+impl From<Goal> for StoredGoal {
+    fn from(goal: Goal) -> Self {
+        match goal {
+            Goal::ScaleOut { hosts } => Self::ScaleOut { hosts },
+            Goal::ScaleIn { nodes } => Self::ScaleIn { nodes },
+            Goal::Replace { nodes, hosts } => Self::Replace { nodes, hosts },
+            Goal::Reach { members } => Self::Reach { members },
+            Goal::ScaleInGone { nodes } => Self::ScaleInGone { nodes },
+            Goal::ReplaceGone { nodes, hosts } => Self::ReplaceGone { nodes, hosts },
+            Goal::ReplaceOneByOne { nodes, hosts } => Self::ReplaceOneByOne { nodes, hosts },
+            Goal::ReachOneByOne { members } => Self::ReachOneByOne { members },
+        }
+    }
+}
+
+impl StoredGoal {
+    fn unwrap_options(self) -> (Goal, WrappedOptions) {
+        let goal = match self {
+            Self::WithOptions { goal, options } => return (goal.unwrap_options().0, options),
+            Self::ScaleOut { hosts } => Goal::ScaleOut { hosts },
+            Self::ScaleIn { nodes } => Goal::ScaleIn { nodes },
+            Self::Replace { nodes, hosts } => Goal::Replace { nodes, hosts },
+            Self::Reach { members } => Goal::Reach { members },
+            Self::ScaleInGone { nodes } => Goal::ScaleInGone { nodes },
+            Self::ReplaceGone { nodes, hosts } => Goal::ReplaceGone { nodes, hosts },
+            Self::ReplaceOneByOne { nodes, hosts } => Goal::ReplaceOneByOne { nodes, hosts },
+            Self::ReachOneByOne { members } => Goal::ReachOneByOne { members },
+        };
+        (goal, WrappedOptions::default())
+    }
+}
+
+impl Default for OuterOptions {
+    fn default() -> Self {
+        split(Options::default()).0
+    }
+}
+
+fn split(options: Options) -> (OuterOptions, WrappedOptions) {
+    let Options {
+        redistribution,
+        finish,
+        await_balance,
+        drain,
+        old_data,
+        certificates,
+        pace,
+        batch,
+        install,
+        rate,
+        hooks,
+        take_over,
+        unlisted_gone,
+        mut accepted,
+    } = options;
+
+    let streams = if accepted.remove(STREAMS_RISK) { Streams::Ignore } else { Streams::Refuse };
+    let short_replicas =
+        if accepted.remove(SHORT_REPLICAS_RISK) { ShortReplicas::Ignore } else { ShortReplicas::Refuse };
+    (
+        OuterOptions { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch },
+        WrappedOptions { streams, install, rate, hooks, take_over, unlisted_gone, short_replicas, accepted },
+    )
+}
+
+fn join(outer: OuterOptions, wrapped: WrappedOptions) -> Options {
+    let OuterOptions { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch } =
+        outer;
+    let WrappedOptions {
+        streams,
+        install,
+        rate,
+        hooks,
+        take_over,
+        unlisted_gone,
+        short_replicas,
+        mut accepted,
+    } = wrapped;
+
+    accepted.extend(Options::default().streams(streams).short_replicas(short_replicas).accepted);
+    Options {
+        redistribution,
+        finish,
+        await_balance,
+        drain,
+        old_data,
+        certificates,
+        pace,
+        batch,
+        install,
+        rate,
+        hooks,
+        take_over,
+        unlisted_gone,
+        accepted,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn risks_that_had_options_of_their_own_keep_their_fields() {
+        let wrapped =
+            r#"{"streams":"ignore","take_over":true,"short_replicas":"ignore","accepted":["count-crashed"]}"#;
+        let goal =
+            format!(r#"{{"with_options":{{"goal":{{"scale_in":{{"nodes":[]}}}},"options":{wrapped}}}}}"#);
+
+        let stored: StoredChange = serde_json::from_str(&format!(r#"{{"goal":{goal}}}"#)).unwrap();
+        let (read_goal, options) = stored.into_parts();
+
+        assert_eq!(Vec::from_iter(&options.accepted), ["count-crashed", "replica-rows", "streams"]);
+        assert_eq!(serde_json::to_string(&StoredChange::new(read_goal, options).goal).unwrap(), goal);
+    }
+}
