@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::Problem;
-use crate::assess::Context;
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::{Context, Severity};
 use crate::details::Configuration;
 use crate::observation::Node;
 use crate::request::InventoryHost;
@@ -109,7 +109,20 @@ fn why_machines_may_differ(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'s
     (all.len() > 1 && !all.iter().all(IpAddr::is_loopback)).then_some(SEVERAL_IPS_DOUBT)
 }
 
-pub(super) fn check_aliases(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_ALIAS: Check = Check {
+    name: "host-alias",
+    what: "no host's address is [another name](../machines.md#addresses-and-nat) of a member's; only a \
+           warning if neither is part of the change",
+    source: "hosts and nodes are matched by the advertised address",
+    severities: Severities::for_all(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::WrongTarget),
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Installed, When::Status],
+    run: check_aliases,
+    ..Check::DEFAULT
+};
+
+fn check_aliases(cx: &Context<'_>) -> Vec<Problem> {
     aliases(cx).into_iter().map(|(host, address, alias)| alias_problem(cx, host, address, alias)).collect()
 }
 
@@ -148,9 +161,20 @@ fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Al
     }
 }
 
+pub(super) const SEEDS: Check = Check {
+    name: "seeds",
+    what: "every seed is a member",
+    source: "the caller's configuration",
+    severities: Severities::for_all(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Status],
+    run: check_seeds,
+    ..Check::DEFAULT
+};
+
 /// Finds seeds that are not a member's address or cannot be resolved. A DNS name may belong to a load
 /// balancer, so it is reported as stale only if it resolves to a former member or to a configured host.
-pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
+fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     // A seed may belong to any member whose address is unknown.
     if cx.obs.membership.known().is_none()
@@ -179,7 +203,17 @@ pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn find_leaving_seeds(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const SEEDS_LEFT_BEHIND: Check = Check {
+    name: "seeds-left-behind",
+    what: "the seeds that lead to leaving nodes",
+    source: "the caller's configuration",
+    severities: Severities::for_removals(Severity::Info),
+    inputs: &[Input::Cluster, Input::Configuration],
+    run: find_leaving_seeds,
+    ..Check::DEFAULT
+};
+
+fn find_leaving_seeds(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     // A new machine may take the address of a lost one.
     let is_taken_over = |node: &Node| cx.hosts.host_of(node).is_some_and(|host| cx.change.add.contains(host));
@@ -200,7 +234,17 @@ pub(super) fn find_leaving_seeds(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(format!("once this change is complete, no member answers at seed {seeds}")).cure(cure)]
 }
 
-pub(super) fn check_seeds_remain(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const SEEDS_LEAVE: Check = Check {
+    name: "seeds-leave",
+    what: "without an `id`, a seed or a host still leads to the cluster after the change",
+    source: "a journal knows a member only by the address that it advertises",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Configuration],
+    run: check_seeds_remain,
+    ..Check::DEFAULT
+};
+
+fn check_seeds_remain(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     let keeps_a_host =
         !cx.change.add.is_empty() || cx.staying.iter().any(|node| cx.hosts.host_of(node).is_some());

@@ -3,9 +3,9 @@
 
 use jiff::SignedDuration;
 
-use super::Problem;
 use super::subjects::comma_separated;
-use crate::assess::{Choice, Context, Retry};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities};
+use crate::assess::{Choice, Context, Retry, Severity};
 use crate::certificate::{Certificate, EXPIRES_SOON, brief};
 use crate::fact::Fact;
 use crate::host_facts::{AuthorityFacts, HostFacts, KeyMatch};
@@ -32,7 +32,19 @@ pub(super) fn method_for(host: &HostFacts) -> Choice {
     if host.archive_only { Choice::ArchiveCertificates } else { Choice::IssueCertificates }
 }
 
-pub(super) fn check_can_issue(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CERTIFICATES_AUTHORITY: Check = Check {
+    name: "certificates-authority",
+    what: "requested certificates can be made, by the cluster's own CA, which has 30 days left; a repair \
+           needs only two hours",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_can_issue,
+    ..Check::DEFAULT
+};
+
+fn check_can_issue(cx: &Context<'_>) -> Vec<Problem> {
     if !creates_certificates(cx) {
         return Vec::new();
     }
@@ -254,7 +266,17 @@ fn expiry_problem(cx: &Context<'_>, facts: &AuthorityFacts) -> Option<Problem> {
     })
 }
 
-pub(super) fn warn_key_is_copied(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CERTIFICATES_KEY_TRAVELS: Check = Check {
+    name: "certificates-key-travels",
+    what: "the CA's private key stays where it is",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: warn_key_is_copied,
+    ..Check::DEFAULT
+};
+
+fn warn_key_is_copied(cx: &Context<'_>) -> Vec<Problem> {
     if !creates_certificates(cx) || cx.request.options.certificates != Certificates::Archive {
         return Vec::new();
     }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Problem;
 use super::stores::OldDataOf;
 use super::take_over::recommission_first;
+use super::{Check, InRepair, Input, Problem, Severities, When};
 use crate::assess::disks::{Disk, is_never_measured};
 use crate::assess::flow::{Data, Inflow, Load, Share};
-use crate::assess::{Context, Member, Retry};
+use crate::assess::{Context, Member, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::DirectoryUse;
 use crate::host_facts::Space;
@@ -37,7 +37,19 @@ pub(super) fn percent(fraction: f64) -> String {
     format!("{:.1} %", fraction * 100.0)
 }
 
-pub(super) fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const DISK_FULL: Check = Check {
+    name: "disk-full",
+    what: "every disk that remains is less than 95 % full",
+    source: "maxFractionUsedThreshold (allocator_scorer.go)",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round, When::Mark],
+    run: find_full_stores,
+    ..Check::DEFAULT
+};
+
+fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (node, store, disk) in staying_stores(cx) {
         let Some(disk) = disk else { continue };
@@ -136,8 +148,20 @@ fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
     mounts.into_values().reduce(Disk::plus).filter(|disk| disk.room > 0)
 }
 
+pub(super) const DISK_PROJECTED: Check = Check {
+    name: "disk-projected",
+    what: "the data that moves [fits into the stores](placement.md#disk-space) that can take it",
+    source: "maxFractionUsedThreshold (allocator_scorer.go)",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round, When::Mark],
+    run: check_data_fits,
+    ..Check::DEFAULT
+};
+
 /// KWDB places no replica on a full store, so the decommission would hang otherwise.
-pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
+fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let receivers = receivers(cx, &inflow);
 
@@ -222,9 +246,20 @@ fn space_problem(cx: &Context<'_>, message: String) -> Problem {
     Problem::new(message).cure(cure).retry(Retry::WhenFactChanges("free disk space".to_owned()))
 }
 
+pub(super) const DISK_OF_NEW_HOST: Check = Check {
+    name: "disk-of-new-host",
+    what: "with [zones](placement.md#zones): the stores of a new host have room for its share",
+    source: "diversity ranks above balance (allocator_scorer.go)",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round],
+    run: check_new_stores_fit,
+    ..Check::DEFAULT
+};
+
 /// Checks that each new host has room for its share in a cluster with locality zones. That share can be far
 /// above average: a node that is alone in one of three zones gets a replica of every range.
-pub(super) fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
+fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !cx.layout_after().has_zones() {
         return Vec::new();
     }
@@ -248,7 +283,17 @@ pub(super) fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const DISK_UNKNOWN: Check = Check {
+    name: "disk-unknown",
+    what: "how full the disks are is known",
+    source: "unknown is never zero",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_unknown_usage,
+    ..Check::DEFAULT
+};
+
+fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let mut missing = Vec::new();
     for (node, store, disk) in staying_stores(cx) {
         if disk.is_none() {

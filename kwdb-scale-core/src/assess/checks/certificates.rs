@@ -6,8 +6,8 @@ use jiff::SignedDuration;
 
 use super::authority::{CA, conflicting_ca, existing_ca_certificates};
 use super::subjects::{Joining, joining_machines};
-use super::{Problem, authority, script};
-use crate::assess::{Choice, Context, Retry};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When, authority, script};
+use crate::assess::{Choice, Context, Retry, Severity};
 use crate::certificate::{Certificate, brief, purpose_fault};
 use crate::fact::Fact;
 use crate::host_facts::{CertificateDirectory, HostFacts, Leftover};
@@ -64,8 +64,21 @@ fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const HOST_CERTIFICATES: Check = Check {
+    name: "host-certificates",
+    what: "a new host has a valid node certificate of the cluster's CA for its addresses, and a \
+           private key that only the node's user can read",
+    source: "certificate_loader.go (keys up to 0700)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_usable,
+    ..Check::DEFAULT
+};
+
 /// Checks that each new node can start with the certificates on its host, or that new ones can be put there.
-pub(super) fn check_usable(cx: &Context<'_>) -> Vec<Problem> {
+fn check_usable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = blocked_directories(cx);
     for new in hosts_keeping_certificates(cx) {
         let lines = match &new.machine.certificates {
@@ -270,7 +283,17 @@ fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Ve
     lines
 }
 
-pub(super) fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_CERTIFICATES_END: Check = Check {
+    name: "host-certificates-end",
+    what: "no certificate of a new host expires within 30 days",
+    source: "a node does not start with one that has ended",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: warn_expiring,
+    ..Check::DEFAULT
+};
+
+fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
 
     let mut found = Vec::new();
@@ -301,7 +324,17 @@ pub(super) fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn warn_own_expiring(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CLIENT_CERTIFICATE_END: Check = Check {
+    name: "client-certificate-end",
+    what: "your own client certificates do not expire within 7 days",
+    source: "new connections fail with an expired certificate (observed)",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Configuration],
+    run: warn_own_expiring,
+    ..Check::DEFAULT
+};
+
+fn warn_own_expiring(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
 
     let mut found = Vec::new();
@@ -318,7 +351,17 @@ pub(super) fn warn_own_expiring(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn find_world_readable_keys(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CA_KEY_OPEN: Check = Check {
+    name: "ca-key-open",
+    what: "not every user of a host can read the CA's private key",
+    source: "KWDB page tells to chmod it for the transfer",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_world_readable_keys,
+    ..Check::DEFAULT
+};
+
+fn find_world_readable_keys(cx: &Context<'_>) -> Vec<Problem> {
     // A set, because the configured key may also be in the certificate directory.
     let mut lines = BTreeSet::new();
     for (host, facts) in &cx.obs.hosts {
@@ -398,7 +441,17 @@ fn is_authority_key(name: &str) -> bool {
     matches!(name, "ca.key" | "ca-client.key" | "ca-ui.key" | "tlcp_ca.key")
 }
 
-pub(super) fn report_damaged_to_replace(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_CERTIFICATES_REPLACED: Check = Check {
+    name: "host-certificates-replaced",
+    what: "damaged certificates of a new host that are replaced",
+    source: "certificates that are asked for replace what is there",
+    severities: Severities::for_joins(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_damaged_to_replace,
+    ..Check::DEFAULT
+};
+
+fn report_damaged_to_replace(cx: &Context<'_>) -> Vec<Problem> {
     if !authority::creates_certificates(cx) {
         return Vec::new();
     }
@@ -415,7 +468,17 @@ pub(super) fn report_damaged_to_replace(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn find_damaged_on_members(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CERTIFICATES_OF_MEMBERS: Check = Check {
+    name: "certificates-of-members",
+    what: "no certificate or key on the hosts of members is damaged",
+    source: "certificate_loader.go",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_damaged_on_members,
+    ..Check::DEFAULT
+};
+
+fn find_damaged_on_members(cx: &Context<'_>) -> Vec<Problem> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host));
     damage_by_host(others.filter_map(|(host, facts)| Some((host, facts.known()?))))
         .map(|(host, lines)| {

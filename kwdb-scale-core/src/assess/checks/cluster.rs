@@ -2,14 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use super::{Problem, known_or};
-use crate::assess::{Context, Remedy};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, Subject, When, known_or};
+use crate::assess::{Context, Remedy, Severity};
 use crate::fact::Fact;
 use crate::observation::{Observation, View};
 use crate::policy::CONNECTION_LIMIT;
 use crate::topology::{NodeClass, NodeId};
 
-pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CLUSTER_READABLE: Check = Check {
+    name: "cluster-readable",
+    what: "the cluster answers, is initialised, and reports its id",
+    source: PAGE,
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::Failure),
+    subject: Some(Subject::Health),
+    run: check_readable,
+    ..Check::DEFAULT
+};
+
+fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     // `known_or` reports a fact that is unknown. A known one needs no further check here.
     let mut found = known_or(&obs.membership, "the table of members", |()| Vec::new());
@@ -24,7 +35,17 @@ pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_admin_role(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const ADMIN_ROLE: Check = Check {
+    name: "admin-role",
+    what: "the user has the admin role",
+    source: "kwdb_internal tables need it (sql/authorization.go)",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::Failure),
+    run: check_admin_role,
+    ..Check::DEFAULT
+};
+
+fn check_admin_role(cx: &Context<'_>) -> Vec<Problem> {
     let problem = match &cx.obs.is_admin {
         Fact::Known(true) => return Vec::new(),
         Fact::Known(false) => {
@@ -35,7 +56,17 @@ pub(super) fn check_admin_role(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.cure("run as root: GRANT admin TO <user>")]
 }
 
-pub(super) fn report_skipped_seeds(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const OTHER_CLUSTER: Check = Check {
+    name: "other-cluster",
+    what: "no seed that was asked belongs to another cluster than the configured `id`",
+    source: "the caller's configuration",
+    severities: Severities::for_all(Severity::Warn),
+    when: &[When::Plan, When::Start, When::Status],
+    run: report_skipped_seeds,
+    ..Check::DEFAULT
+};
+
+fn report_skipped_seeds(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for view in cx.obs.other_views.iter().filter(|view| cx.obs.has_skipped(view)) {
         let message = format!(
@@ -47,7 +78,18 @@ pub(super) fn report_skipped_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_gateways_agree(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const GATEWAYS_AGREE: Check = Check {
+    name: "gateways-agree",
+    what: "all gateways belong to one cluster and see the same members",
+    source: "liveness is read from each gateway's own gossip",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::WrongTarget),
+    subject: Some(Subject::Health),
+    run: check_gateways_agree,
+    ..Check::DEFAULT
+};
+
+fn check_gateways_agree(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for view in cx.obs.other_views.iter().filter(|view| !cx.obs.has_skipped(view)) {
         if let (Fact::Known(ours), Fact::Known(theirs)) = (&cx.obs.cluster_id, &view.cluster_id)
@@ -125,8 +167,24 @@ fn describe_bool(fact: Option<bool>) -> &'static str {
     }
 }
 
+pub(super) const TWO_GATEWAYS: Check = Check {
+    name: "two-gateways",
+    what: "two remaining members have answered",
+    source: "one gateway's gossip may lag or miss nodes (kwdb_internal.go)",
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Refuses(Cause::DataLoss),
+    subject: Some(Subject::Health),
+    run: check_two_gateways,
+    ..Check::DEFAULT
+};
+
 /// Checks that two remaining members have answered, because it takes two to confirm that a node is empty.
-pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
+fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     let remaining_in_first_round = &cx.at_first;
     let first = (&obs.gateway, &obs.gateway_node, obs.membership.why_unknown());
@@ -182,8 +240,19 @@ pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
+pub(super) const MEMBERS_ROUTED: Check = Check {
+    name: "members-routed",
+    what: "a member answers at the address that it advertises",
+    source: "an operation does not use the seeds",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::DataLoss),
+    subject: Some(Subject::Health),
+    run: check_route,
+    ..Check::DEFAULT
+};
+
 /// A plan can be read through a tunnel or a forwarded port, but an operation uses the members' own addresses.
-pub(super) fn check_route(cx: &Context<'_>) -> Vec<Problem> {
+fn check_route(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     let advertised = Vec::from_iter(obs.nodes.values().filter_map(|node| node.sql_address.known()));
     let direct = Vec::from_iter(obs.other_views.iter().filter(|view| advertised.contains(&&view.gateway)));
@@ -204,7 +273,16 @@ fn why_unrouted(obs: &Observation, view: &View) -> Option<String> {
     obs.describe_if_foreign(view).or_else(|| view.node.why_unknown().map(str::to_owned))
 }
 
-pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CLOCK_SKEW: Check = Check {
+    name: "clock-skew",
+    what: "the clocks of the gateways agree",
+    source: "nodes end themselves at 80 % of --max-offset (500 ms)",
+    severities: Severities::for_changes(Severity::Warn),
+    run: check_clock_skew,
+    ..Check::DEFAULT
+};
+
+fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
     let most = cx.policy.max_clock_skew;
     cx.obs
         .other_views
@@ -225,8 +303,19 @@ pub(super) fn check_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
+pub(super) const CONNECTIONS_FIT: Check = Check {
+    name: "connections-fit",
+    what: "the remaining members accept as many SQL connections as are open",
+    source: "checkConnectionLimit (sql/pgwire/conn.go)",
+    severities: Severities::for_removals(Severity::Warn),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Queries],
+    run: check_connections_fit,
+    ..Check::DEFAULT
+};
+
 /// Warns if the members that remain cannot take the clients of those that leave.
-pub(super) fn check_connections_fit(cx: &Context<'_>) -> Vec<Problem> {
+fn check_connections_fit(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = &cx.details.connections else { return Vec::new() };
 
     known_or(rows, "the number of SQL connections", |rows| {

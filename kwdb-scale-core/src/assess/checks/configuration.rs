@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::Problem;
 use super::addresses::{Alias, aliases};
 use super::subjects::comma_separated;
-use crate::assess::Context;
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::{Context, Severity};
 use crate::details::ConfiguredHost;
 use crate::fact::Fact;
 use crate::observation::Node;
@@ -19,7 +19,17 @@ fn joining_hosts<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a HostName, &'
     cx.change.add.iter().filter_map(move |name| Some((name, config?.hosts.get(name)?)))
 }
 
-pub(super) fn find_missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOOK_PROGRAMS: Check = Check {
+    name: "hook-programs",
+    what: "the programs in `[hooks]` exist",
+    source: "a hook may first run after hours",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Configuration],
+    run: find_missing_hooks,
+    ..Check::DEFAULT
+};
+
+fn find_missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
     let problem = |hook| {
         Problem::new(format!("the program of the {hook} hook is not an executable file"))
             .cure("correct it in [hooks]: the first word is the program alone, and no shell expands it")
@@ -27,12 +37,35 @@ pub(super) fn find_missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
     cx.details.configuration.missing_hooks.iter().map(problem).collect()
 }
 
-pub(super) fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CONFIGURATION: Check = Check {
+    name: "configuration",
+    what: "no part of the configuration is unused, or likely to be misread",
+    source: "the caller's configuration",
+    severities: Severities::for_all(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Status],
+    run: report_doubts,
+    ..Check::DEFAULT
+};
+
+fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
     let doubts = cx.details.configuration.doubts.iter();
     doubts.map(|(message, cure)| Problem::new(message).cure(cure)).collect()
 }
 
-pub(super) fn check_seed_heard(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const SEED_UNHEARD: Check = Check {
+    name: crate::details::UNHEARD_SEED_CHECK,
+    what: "without an `id`: a seed has answered, or a journal confirms the cluster at the hosts' addresses",
+    source: "behind a tunnel, the hosts' addresses may be those of another site",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::WrongTarget),
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Status],
+    run: check_seed_heard,
+    ..Check::DEFAULT
+};
+
+fn check_seed_heard(cx: &Context<'_>) -> Vec<Problem> {
     let seeds = cx.configuration().map(|found| found.unheard_seeds.as_slice()).unwrap_or_default();
     let Some(cluster) = cx.obs.cluster_id.known() else { return Vec::new() };
     if seeds.is_empty() {
@@ -47,7 +80,19 @@ pub(super) fn check_seed_heard(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure).after_secs(10)]
 }
 
-pub(super) fn check_id_needless(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const ID_MISSING: Check = Check {
+    name: crate::details::MISSING_ID_CHECK,
+    what: "without an `id`: the journals name no other cluster than the one that answers",
+    source: "a seed can lead to another cluster, after a typo or a change of DNS",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::WrongTarget),
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Status],
+    run: check_id_needless,
+    ..Check::DEFAULT
+};
+
+fn check_id_needless(cx: &Context<'_>) -> Vec<Problem> {
     let Some(cluster) = cx.obs.cluster_id.known() else { return Vec::new() };
     let Some(configuration) = cx.configuration().filter(|found| !found.rivals.is_empty()) else {
         return Vec::new();
@@ -61,7 +106,18 @@ pub(super) fn check_id_needless(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure).warn_if(cx.is_repair() && configuration.are_rivals_elsewhere)]
 }
 
-pub(super) fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const JOURNALS_SHARED: Check = Check {
+    name: "journals-shared",
+    what: "no other cluster uses the same journal directory",
+    source: "a directory has one lock",
+    severities: Severities::for_all(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Status],
+    run: report_shared_journals,
+    ..Check::DEFAULT
+};
+
+fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {
     let Some(configuration) = cx.configuration().filter(|found| !found.neighbours.is_empty()) else {
         return Vec::new();
     };
@@ -75,7 +131,19 @@ pub(super) fn report_shared_journals(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure)]
 }
 
-pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_UNDESCRIBED: Check = Check {
+    name: "host-undescribed",
+    what: "a host is configured for every leaving node",
+    source: "a service may start a stopped node again",
+    severities: Severities::for_removals(Severity::Warn),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_missing_hosts,
+    ..Check::DEFAULT
+};
+
+fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.inventory.hosts.is_empty() {
         return Vec::new();
     }
@@ -103,7 +171,18 @@ pub(super) fn find_missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_extra_flags(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_EXTRA_FLAGS: Check = Check {
+    name: "host-extra-flags",
+    what: "each of a new host's `extra_flags` is one word",
+    source: "kwbase rejects `--name value` as one argument",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Configuration, Input::Hosts],
+    run: check_extra_flags,
+    ..Check::DEFAULT
+};
+
+fn check_extra_flags(cx: &Context<'_>) -> Vec<Problem> {
     let installs = cx.request.options.install.is_some();
 
     let mut found = Vec::new();
@@ -119,7 +198,19 @@ pub(super) fn check_extra_flags(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_series_store_count(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_TS_STORE: Check = Check {
+    name: "host-ts-store",
+    what: "a new host has one `ts_store` for each store, or none",
+    source: "server/config.go",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Installed, When::Status],
+    run: check_series_store_count,
+    ..Check::DEFAULT
+};
+
+fn check_series_store_count(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (name, host) in joining_hosts(cx) {
         let series = host.ts_stores.len();
@@ -135,9 +226,20 @@ pub(super) fn check_series_store_count(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const TS_STORE_UNDESCRIBED: Check = Check {
+    name: "ts-store-undescribed",
+    what: "members keep their time-series data where the configuration says",
+    source: "kv_node_status.args",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Queries, Input::Configuration, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_unconfigured_series_disks,
+    ..Check::DEFAULT
+};
+
 /// Finds members whose time-series data is not in the configured directory, so that no check has measured its
 /// disk.
-pub(super) fn find_unconfigured_series_disks(cx: &Context<'_>) -> Vec<Problem> {
+fn find_unconfigured_series_disks(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     let rows = match &cx.details.start_flags {
         Some(Fact::Known(rows)) => rows,
@@ -195,9 +297,20 @@ fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &M
     }
 }
 
+pub(super) const LOCALITY_TIERS: Check = Check {
+    name: "locality-tiers",
+    what: "a new host has the same locality tiers as most members, in the same order",
+    source: "DiversityScore (roachpb/metadata.go)",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Configuration, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Status],
+    run: check_locality_tiers,
+    ..Check::DEFAULT
+};
+
 /// Finds new hosts whose locality keys differ from those of most members, such as `zone` alone beside
 /// `region,zone`. KWDB compares localities tier by tier, in order, when it spreads replicas.
-pub(super) fn check_locality_tiers(cx: &Context<'_>) -> Vec<Problem> {
+fn check_locality_tiers(cx: &Context<'_>) -> Vec<Problem> {
     let mut members_by_keys: BTreeMap<String, usize> = BTreeMap::new();
     for node in cx.obs.of_class(NodeClass::Member) {
         let Some(locality) = node.locality.known() else { continue };

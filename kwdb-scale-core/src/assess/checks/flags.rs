@@ -1,8 +1,8 @@
 //! Compares the start flags of new nodes with those of the running nodes.
 
-use super::Problem;
 use super::subjects::{joining, lacks_unit};
-use crate::assess::Context;
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::{Context, Severity};
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
@@ -160,7 +160,19 @@ fn differing_members<'a>(
     Some((format!("{} {verb} with", format_node_ids(&nodes)), flags.first()?))
 }
 
-pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_FLAGS: Check = Check {
+    name: "host-flags",
+    what: "a new node starts with the members' `--max-offset` and `--cluster-name`",
+    source: "Ping (rpc/heartbeat.go), runHeartbeat (rpc/context.go)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Harm),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Queries],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_flags_agree,
+    ..Check::DEFAULT
+};
+
+fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
     let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, cx.details, facts));
 
@@ -178,9 +190,19 @@ pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
+pub(super) const HOST_FLAGS_UNREPORTED: Check = Check {
+    name: "host-flags-unreported",
+    what: "the caller's own ports report the start flags",
+    source: "unknown is never a pass",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Queries],
+    run: warn_unreported_flags,
+    ..Check::DEFAULT
+};
+
 /// Warns that a new host's start flags could not be compared, because a port omits them or those of the
 /// members.
-pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
         let whose = match (&facts.start_flags, &cx.details.start_flags) {
@@ -196,7 +218,18 @@ pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_RAFT_STORE: Check = Check {
+    name: "host-raft-store",
+    what: "a new node starts with `--use-raft-store` if and only if the members do",
+    source: "UseRaftStore (server/server.go)",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Queries],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_raft_store,
+    ..Check::DEFAULT
+};
+
+fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
     let Some(Fact::Known(members)) = member_flags(cx.obs, cx.details) else { return Vec::new() };
 
     let mut found = Vec::new();

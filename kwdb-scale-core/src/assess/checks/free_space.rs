@@ -1,16 +1,35 @@
 //! Checks the free space of disks. KWDB's own ratio ignores other files, such as backups, so it fills a disk
 //! until the node dies.
 
-use super::Problem;
 use super::capacity::{FULL, store_load};
 use super::machine::MIN_STORE_BYTES;
+use super::{Check, InRepair, Input, Problem, Severities, When};
 use crate::assess::disks::{Disk, store_disks};
-use crate::assess::{Context, Member, Retry};
+use crate::assess::{Context, Member, Retry, Severity};
 use crate::words;
 
 const NEARLY_FULL_PERCENT: u32 = 95;
 
-pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const DISK_FREE: Check = Check {
+    name: "disk-free",
+    what: "counting all files, each receiver keeps 640 MiB free; only a warning for a disk that \
+           ends 95 % full",
+    source: "members died with 13 MiB free (observed)",
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        nothing: Some(Severity::Warn),
+        ..Severities::NONE
+    },
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round, When::Mark, When::Status],
+    run: check_disks,
+    ..Check::DEFAULT
+};
+
+fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let is_removal = !cx.leaving.is_empty();
     let bytes_arriving_on = |member| {

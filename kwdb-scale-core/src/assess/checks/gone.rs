@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::authority::creates_certificates;
 use super::sickness::{diagnosis_of, running_process_evidence};
 use super::subjects::{marks_on_hosts, name};
-use super::{Problem, truncated_list};
-use crate::assess::{Context, Remedy, Retry, lowers_dead_time};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, Subject, truncated_list};
+use crate::assess::{Context, Remedy, Retry, Severity, lowers_dead_time};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::Node;
@@ -79,7 +79,19 @@ fn cure_for_dead(cx: &Context<'_>, offer: Offer) -> String {
     format!("replace {} with {new_hosts}{or_scale_in} and state that {gone}", format_node_ids(&dead))
 }
 
-pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const GONE_DOWN: Check = Check {
+    name: "gone-down",
+    what: "nodes of lost machines are down for every member, and no host shows their process",
+    source: "liveness records expire 9 to 15 s after a death; a node that is cut off comes back",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::WrongTarget),
+    inputs: &[Input::Cluster, Input::Hosts],
+    subject: Some(Subject::Health),
+    run: check_really_down,
+    ..Check::DEFAULT
+};
+
+fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();
     }
@@ -112,7 +124,17 @@ pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn find_needed_machines(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const GONE_NEEDED: Check = Check {
+    name: "gone-needed",
+    what: "no step of a repair runs on a machine that is stated to be gone",
+    source: "the machine of a crashed node may still serve as `ca_host` or `control_host`",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_needed_machines,
+    ..Check::DEFAULT
+};
+
+fn find_needed_machines(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();
     }
@@ -142,7 +164,16 @@ fn why_needed(cx: &Context<'_>, host: &HostName) -> Option<&'static str> {
     (is_control_host && marks_on_hosts(cx) && !can_others_mark).then_some("no other host can run kwbase")
 }
 
-pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const GONE_UNHEARD: Check = Check {
+    name: "gone-unheard",
+    what: "before dead nodes are removed, every remaining member has reported its view of liveness",
+    source: "the allocator counts members by each store's own cache (node_liveness.go)",
+    severities: Severities::for_removals(Severity::Warn),
+    run: find_silent_members,
+    ..Check::DEFAULT
+};
+
+fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();
     }
@@ -169,10 +200,20 @@ fn is_passed_over(cx: &Context<'_>, node: &Node) -> bool {
     cx.obs.other_views.iter().all(|view| view.gateway != *address)
 }
 
+pub(super) const GONE_KNOWN: Check = Check {
+    name: "gone-known",
+    what: "every remaining member knows that the stores of dead nodes are dead; one that started later \
+           learns it after `server.time_until_store_dead`, which the plan then lowers",
+    source: "getStoreDetailLocked (store_pool.go)",
+    severities: Severities::for_removals(Severity::Info),
+    run: find_unaware_members,
+    ..Check::DEFAULT
+};
+
 /// Reports that a repair lowers `server.time_until_store_dead`, or may have to wait for that time. A member
 /// that started after a node died is "unaware" of its stores, and counts them as dead only that long after
 /// its own start.
-pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
+fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() || cx.leaving.is_empty() {
         return Vec::new();
     }
@@ -216,9 +257,18 @@ pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const GONE_LAST_COPY: Check = Check {
+    name: "gone-last-copy",
+    what: "no dead node may hold the only copy of time-series rows",
+    source: "ts.raft_log.sync_period (replica_raft.go, V3.2.1)",
+    severities: Severities::for_removals(Severity::Warn),
+    run: warn_last_copy,
+    ..Check::DEFAULT
+};
+
 /// Warns that the dead nodes may hold the only copy of time-series rows, which KWDB acknowledged before
 /// replicating them.
-pub(super) fn warn_last_copy(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_last_copy(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() || cx.leaving.is_empty() {
         return Vec::new();
     }

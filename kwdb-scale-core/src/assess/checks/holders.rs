@@ -2,8 +2,8 @@
 //! nodes.
 
 use super::subjects::{is_installed_by, joining, lacks_unit};
-use super::{Problem, authority};
-use crate::assess::{Choice, Context, Retry};
+use super::{Check, InRepair, Input, Problem, Severities, authority};
+use crate::assess::{Choice, Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, NODE_FILE};
 use crate::observation::Node;
@@ -199,15 +199,38 @@ fn uninspected_host_problems<'a>(cx: &Context<'a>, nodes: Nodes) -> Vec<(&'a Hos
     found
 }
 
+pub(super) const CA_KEY_UNSEEN: Check = Check {
+    name: "ca-key-unseen",
+    what: "no dead node's host, which cannot be inspected, may hold the only copy of the CA's private \
+           key",
+    source: "unknown is never a pass; a dead machine may be gone for good",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: warn_key_may_be_lost_with_dead_host,
+    ..Check::DEFAULT
+};
+
 /// Warns about hosts of dead nodes that may hold the only copy of the CA's key. It does not refuse, because
 /// the node of a lost machine must stay removable.
-pub(super) fn warn_key_may_be_lost_with_dead_host(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_key_may_be_lost_with_dead_host(cx: &Context<'_>) -> Vec<Problem> {
     let cure = format!("if the machine can be started again, save its ca.key first; {}", authority::KEY_LOST);
     uninspected_host_problems(cx, Nodes::Down).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
 }
 
+pub(super) const CA_KEY_LAST: Check = Check {
+    name: "ca-key-last",
+    what: "no leaving host may hold the only copy of the CA's private key, or of the installer's \
+           `NODE` file",
+    source: "only the initial deployment node has them (KWDB deployment pages)",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_last_holder_stays,
+    ..Check::DEFAULT
+};
+
 /// Checks that no leaving host has the only copy of the CA's key, or of the installer's list of nodes.
-pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
+fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, problem) in uninspected_host_problems(cx, Nodes::Live) {
         let cure = format!("make the host reachable, or {}", Choice::AuthorityKey);
@@ -340,7 +363,17 @@ fn retry_when_changed() -> Retry {
     Retry::WhenFactChanges("holders of the CA's key and of the NODE file".to_owned())
 }
 
-pub(super) fn warn_issuer_leaves(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CA_HOST_LEAVES: Check = Check {
+    name: "ca-host-leaves",
+    what: "no leaving host is `ca_host`",
+    source: "the caller's configuration",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: warn_issuer_leaves,
+    ..Check::DEFAULT
+};
+
+fn warn_issuer_leaves(cx: &Context<'_>) -> Vec<Problem> {
     let Some(host) = leaving_hosts(cx).into_iter().find(|host| is_configured_holder(cx, host)) else {
         return Vec::new();
     };

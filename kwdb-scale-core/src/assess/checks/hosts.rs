@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::subjects::{comma_separated, is_installed_by, joining, reinspect_cure};
-use super::{Problem, truncated_list};
-use crate::assess::{Choice, Context, Retry};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, When, truncated_list};
+use crate::assess::{Choice, Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::host_facts::site::NoAnswer;
@@ -12,7 +12,19 @@ use crate::observation::Mismatch;
 use crate::topology::{HostName, NodeClass, is_wildcard_host};
 use crate::version::Version;
 
-pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_FACTS: Check = Check {
+    name: "host-facts",
+    what: "every new host could be inspected",
+    source: "unknown is never a pass",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_joining_inspected,
+    ..Check::DEFAULT
+};
+
+fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in cx.change.add.iter().filter(|host| !is_at_other_site(cx, host)) {
         let why = match cx.obs.hosts.get(host) {
@@ -26,7 +38,17 @@ pub(super) fn check_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOSTS_OF_MEMBERS: Check = Check {
+    name: "hosts-of-members",
+    what: "every host of a member and the `control_host` could be inspected",
+    source: "unknown is never a pass",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_non_joining_inspected,
+    ..Check::DEFAULT
+};
+
+fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !is_gone(cx, host));
     others
         .filter(|(host, _)| !is_at_other_site(cx, host))
@@ -43,8 +65,21 @@ fn is_gone(cx: &Context<'_>, host: &HostName) -> bool {
     cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host))
 }
 
+pub(super) const HOST_IDENTITY: Check = Check {
+    name: Mismatch::CHECK,
+    what: "no host reaches another cluster at the members' addresses, and each host is the machine of its node. A \
+           machine that has neither the node's store nor its address, as behind NAT, only gets a warning",
+    source: "a copied `transport`, a typo in `ssh`, or another site's bastion leads to another machine",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::WrongTarget),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_mismatches,
+    ..Check::DEFAULT
+};
+
 /// Warns of hosts whose login may lead to the wrong machine, and refuses if it leads to another site.
-pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
+fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, mismatch) in &cx.mismatches {
         if is_gone(cx, host) && !cx.change.add.contains(host) {
@@ -70,8 +105,18 @@ fn are_joining_proven(cx: &Context<'_>) -> bool {
         .all(|host| cx.host_facts(host).is_some_and(|facts| facts.setup.site.cluster().is_some()))
 }
 
+pub(super) const SITE_UNPROVEN: Check = Check {
+    name: "site-unproven",
+    what: "at least one host could ask which cluster answers it",
+    source: "sites that are built from one template share their addresses, and may share a CA",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: warn_if_site_is_unproven,
+    ..Check::DEFAULT
+};
+
 /// One host that names the cluster is enough, because the logins of a site take one route.
-pub(super) fn warn_if_site_is_unproven(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_if_site_is_unproven(cx: &Context<'_>) -> Vec<Problem> {
     let inspected = Vec::from_iter(cx.obs.hosts.values().filter_map(Fact::known));
     let has_answered = |facts: &&HostFacts| facts.setup.site.cluster().is_some();
     if inspected.iter().any(has_answered) || inspected.iter().any(|facts| is_closed_by_installer(facts)) {
@@ -116,7 +161,19 @@ fn library_path_cure(host: &HostName) -> String {
     )
 }
 
-pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_VERSION: Check = Check {
+    name: "host-version",
+    what: "a new host has the release of a live member",
+    source: "mixed releases are refused",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_joining_version,
+    ..Check::DEFAULT
+};
+
+fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
     // The members may run different releases during a repair.
     let builds: Vec<&String> = cx.running_nodes().filter_map(|node| node.build.known()).collect();
     let newest = builds.iter().max_by_key(|build| Version::parse(build).ok());
@@ -151,7 +208,19 @@ pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_SECURE: Check = Check {
+    name: "host-secure",
+    what: "new hosts and members are all secure or all insecure",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_same_security_mode,
+    ..Check::DEFAULT
+};
+
+fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
     let mut hosts_by_is_secure: BTreeMap<bool, Vec<String>> = BTreeMap::new();
     for (host, facts) in &cx.obs.hosts {
         let Fact::Known(facts) = facts else { continue };
@@ -174,7 +243,17 @@ pub(super) fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
-pub(super) fn check_credentials(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_CREDENTIALS: Check = Check {
+    name: "host-credentials",
+    what: "commands on a new host can authenticate as root",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_credentials,
+    ..Check::DEFAULT
+};
+
+fn check_credentials(cx: &Context<'_>) -> Vec<Problem> {
     if super::authority::creates_certificates(cx) {
         // The plan creates the certificates before the node starts.
         return Vec::new();
@@ -216,9 +295,21 @@ fn root_login_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> O
     Some(Problem::new(message).evidence(faults).cure(cure).choices([super::authority::method_for(facts)]))
 }
 
+pub(super) const HOST_ADVERTISED: Check = Check {
+    name: "host-advertised",
+    what: "a new host does not advertise an address such as 0.0.0.0",
+    source: "--advertise-addr, --advertise-sql-addr",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_wildcard_addresses,
+    ..Check::DEFAULT
+};
+
 /// Finds new nodes that would advertise a wildcard address such as `0.0.0.0`. Such a node still joins, but
 /// then its join cannot be verified and it cannot be removed.
-pub(super) fn find_wildcard_addresses(cx: &Context<'_>) -> Vec<Problem> {
+fn find_wildcard_addresses(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(entry) = cx.request.inventory.hosts.get(host) else { continue };
@@ -240,7 +331,17 @@ pub(super) fn find_wildcard_addresses(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_ADDRESS: Check = Check {
+    name: "host-address",
+    what: "the other nodes can connect to a new host's address",
+    source: "--advertise-addr",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_address,
+    ..Check::DEFAULT
+};
+
+fn check_address(cx: &Context<'_>) -> Vec<Problem> {
     let remote_member = cx
         .obs
         .of_class(NodeClass::Member)
@@ -268,7 +369,17 @@ pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn report_reused_addresses(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const ADDRESS_REUSED: Check = Check {
+    name: "address-reused",
+    what: "new hosts that take the address of a removed node",
+    source: "two liveness rows may share one address (observed)",
+    severities: Severities::for_joins(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_reused_addresses,
+    ..Check::DEFAULT
+};
+
+fn report_reused_addresses(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(entry) = cx.request.inventory.hosts.get(host) else { continue };

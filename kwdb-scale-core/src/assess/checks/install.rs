@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::Problem;
 use super::service::{mounts_segments, running_unit};
 use super::subjects::{is_installed_by, joining_machines};
-use crate::assess::{Change, Context};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::{Change, Context, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Machine, Owner, StoreFacts, System};
 use crate::observation::{HostMap, Observation};
@@ -159,9 +159,20 @@ fn known_facts<'a>(obs: &'a Observation, host: &HostName) -> Option<&'a HostFact
     obs.hosts.get(host)?.known()
 }
 
+pub(super) const INSTALL: Check = Check {
+    name: "install",
+    what: "with `--install`: a member [can be copied](../machines.md#a-bare-machine) to each bare host",
+    source: "what KWDB's installers leave on a host",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_installable,
+    ..Check::DEFAULT
+};
+
 /// Checks that each host to be installed has a model (a member whose installation it copies), and that
 /// nothing is known to prevent the copy.
-pub(super) fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
+fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in joining_machines(cx) {
         if !is_installed_by(cx.request, new.facts) {
@@ -181,9 +192,20 @@ pub(super) fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
+pub(super) const INSTALL_DIFFERS: Check = Check {
+    name: "install-differs",
+    what: "with `--install`: the model has the new host's system release and kind of store, and the \
+           flags, drop-ins and limits of the other members",
+    source: "a copy inherits them",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_copy_differences,
+    ..Check::DEFAULT
+};
+
 /// Finds the ways in which a new installation will differ from the member that it copies (its model), or from
 /// the other members.
-pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
+fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in joining_machines(cx) {
         let Some(Ok(installation)) = &new.facts.setup.installation else { continue };
@@ -259,7 +281,20 @@ fn is_plain_directory(store: &StoreFacts) -> bool {
     store.leads_to.is_none() && !store.is_mounted() && store.mounted_below().next().is_none()
 }
 
-pub(super) fn find_start_obstacles(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const INSTALL_USABLE: Check = Check {
+    name: "install-usable",
+    what: "before the first start of an installed node: its user can run kwbase and use its \
+           directories and keys, and its image is the model's",
+    source: "after that start, an undo removes nothing",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_start_obstacles,
+    ..Check::DEFAULT
+};
+
+fn find_start_obstacles(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in joining_machines(cx) {
         let host = new.host;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Problem, truncated_list};
+use super::{Check, InRepair, Input, Problem, Severities, When, truncated_list};
 use crate::assess::candidate::Candidate;
 use crate::assess::layout::{Tier, common_tiers, majority_tiers};
-use crate::assess::{Context, Layout, Member};
+use crate::assess::{Context, Layout, Member, Severity};
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::zone::ZoneSet;
@@ -48,8 +48,18 @@ fn zone_sizes(cx: &Context<'_>) -> Option<BTreeMap<String, (usize, usize)>> {
     Some(zones)
 }
 
+pub(super) const LOCALITY_KEPT: Check = Check {
+    name: "locality-kept",
+    what: "a dead node is replaced within its zone",
+    source: "diversity ranks above balance (allocator_scorer.go)",
+    severities: Severities { replace: Some(Severity::Warn), ..Severities::NONE },
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_zones_kept,
+    ..Check::DEFAULT
+};
+
 /// Finds a repair that puts a new node into another zone than that of the dead one.
-pub(super) fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
+fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();
     }
@@ -91,7 +101,17 @@ fn fills_gap(before: usize, after: usize, others: &[usize]) -> bool {
     others.iter().all(|other| before <= *other) && others.iter().any(|other| after <= *other)
 }
 
-pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const LOCALITIES: Check = Check {
+    name: "localities",
+    what: "with [zones](placement.md#zones): the members of each zone before and after",
+    source: "diversity ranks above balance (allocator_scorer.go)",
+    severities: Severities::for_changes(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_zone_sizes,
+    ..Check::DEFAULT
+};
+
+fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
     let Some(zones) = zone_sizes(cx) else { return Vec::new() };
 
     let mut zones = Vec::from_iter(zones);
@@ -123,8 +143,21 @@ fn replication_factors(cx: &Context<'_>) -> BTreeSet<u32> {
     zones.iter().filter_map(|zone| zone.num_replicas.known().copied()).collect()
 }
 
+pub(super) const LOCALITY_MAJORITY: Check = Check {
+    name: "locality-majority",
+    what: "no range gets a majority of its replicas in one zone, unless it has one now; only a warning in a \
+           take-over",
+    source: "diversity ranks above balance (allocator_scorer.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round],
+    run: check_zone_failure_tolerance,
+    ..Check::DEFAULT
+};
+
 /// Finds ranges that survive the failure of any zone now, but not after the change.
-pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
+fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(ranges) = &cx.obs.ranges else { return Vec::new() };
     let Fact::Known(zone_configs) = &cx.zones else { return Vec::new() };
     // For each replication factor: how many leading locality tiers most replicas of a range will share. With
@@ -217,9 +250,19 @@ fn majority_tiers_under_constraints<'a>(
     found
 }
 
+pub(super) const LOCALITY_RESTORED: Check = Check {
+    name: "locality-restored",
+    what: "after a repair, ranges survive the failure of a zone if they did before the death",
+    source: "KWDB moves the replicas of a dead node into the remaining zones",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_tolerance_restored,
+    ..Check::DEFAULT
+};
+
 /// Finds a repair after which the cluster no longer survives the loss of a zone, as it did before the node
 /// died. For example, the only node of zone c is replaced by a host in zone a.
-pub(super) fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
+fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
     // Gossip forgets the locality of a dead node. In that case, warn only if the new host seems to be in
     // another zone.
     let is_forgotten = cx.leaving_localities().len() < cx.leaving.len();
@@ -272,9 +315,20 @@ fn store_localities<'a>(cx: &Context<'a>) -> BTreeMap<StoreId, &'a Locality> {
     localities
 }
 
+pub(super) const LOCALITY_MOVES: Check = Check {
+    name: "locality-moves",
+    what: "replicas that move for diversity, which a pause does not stop",
+    source: "diversity ranks above balance (allocator_scorer.go)",
+    severities: Severities::for_changes(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round],
+    run: report_diversity_moves,
+    ..Check::DEFAULT
+};
+
 /// Reports if KWDB will move replicas to spread ranges over more zones, for example to the first node of a
 /// third zone. It does that even while balancing is off (`rebalanceCandidates`, allocator_scorer.go).
-pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
+fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
     let with_old_and_new_nodes = Layout::new(cx.obs, cx.members_before(), &cx.change.add);
     let counted = cx.counted_before().min(cx.counted_after());
     // During the change, KWDB can use both the leaving and the new nodes. It moves replicas if that spreads
@@ -304,11 +358,24 @@ pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message)]
 }
 
+pub(super) const LOCALITY_MACHINE: Check = Check {
+    name: "locality-machine",
+    what: "nodes that share a machine have a locality that says so; only a warning unless the change starts the first \
+           node that has none",
+    source: "the default locality differs by node, and the installer of V3.3.0 can put several on a machine",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round],
+    run: find_shared_machines,
+    ..Check::DEFAULT
+};
+
 /// Finds machines with several nodes whose localities do not set them apart from the other machines. KWDB may
 /// then put most replicas of a range on one machine.
 ///
 /// That refuses only a change that creates this risk, because KWDB's installer can leave a cluster with it.
-pub(super) fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {
+fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use jiff::SignedDuration;
 
-use super::Problem;
 use super::clones::ClonedHost;
 use super::subjects::{Joining, comma_separated, joining_machines, lacks_unit};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, When};
 use crate::assess::disks::node_of;
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{
     ClockOffset, DirectoryUse, InstallMethod, Installed, MODE_FILE, Machine, Owner, PROGRAM, UNIT,
@@ -60,8 +60,18 @@ pub(super) fn member_machines<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Ma
     found
 }
 
+pub(super) const HOST_INSTALLED: Check = Check {
+    name: "host-installed",
+    what: "commands run the way KWDB is installed on a new host: bare or in a container",
+    source: "/etc/kaiwudb/info/MODE, line 1 (kaiwudb_install.sh)",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_install_method,
+    ..Check::DEFAULT
+};
+
 /// Finds new hosts whose commands run outside a container although KWDB is installed in one, or the reverse.
-pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
+fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // For deploy.sh hosts, the inspection already compares the installation with the configuration.
     for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
@@ -87,7 +97,19 @@ pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_MODE: Check = Check {
+    name: "host-mode",
+    what: "KWDB is installed on a new host for the cluster's start mode and security",
+    source: "/etc/kaiwudb/info/MODE, lines 2 and 8 (kaiwudb_install.sh)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_installed_modes,
+    ..Check::DEFAULT
+};
+
+fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
         let host = new.host;
@@ -131,7 +153,19 @@ pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_not_running(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_NOT_RUNNING: Check = Check {
+    name: "host-not-running",
+    what: "no node, `kaiwudb` service or KWDB container runs on a new host",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::WrongTarget),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_not_running,
+    ..Check::DEFAULT
+};
+
+fn check_not_running(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
         let mut lines = describe_node_processes(new);
@@ -220,7 +254,19 @@ fn describe_running_container(new: Joining<'_>) -> Option<String> {
     Some(format!("the container of {} is {}", container.image, container.state))
 }
 
-pub(super) fn check_writable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_WRITABLE: Check = Check {
+    name: "host-writable",
+    what: "the node's user can write in the store directories and in that of `output_file`",
+    source: "a node makes its store at the first start",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_writable,
+    ..Check::DEFAULT
+};
+
+fn check_writable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
         if let Some(fault) = &new.machine.output_fault {
@@ -265,7 +311,19 @@ fn unwritable_stores_problem(new: Joining<'_>) -> Option<Problem> {
     Some(Problem::new(message).evidence(lines).cure(cure).retry(new.retry_when_changed("writable")))
 }
 
-pub(super) fn find_full_disks(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_DISK_FULL: Check = Check {
+    name: "host-disk-full",
+    what: "a new host has 640 MiB free for each store",
+    source: "MinimumStoreSize (base/store_spec.go)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_full_disks,
+    ..Check::DEFAULT
+};
+
+fn find_full_disks(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
         for file_system in new.machine.file_systems.iter().filter(|f| f.purpose != DirectoryUse::External) {
@@ -289,7 +347,17 @@ pub(super) fn find_full_disks(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn find_small_disks(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_DISK_SMALL: Check = Check {
+    name: "host-disk-small",
+    what: "a new host's disk is not much smaller than the members' (`min_disk_percent`)",
+    source: "the allocator counts replicas, not bytes",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_small_disks,
+    ..Check::DEFAULT
+};
+
+fn find_small_disks(cx: &Context<'_>) -> Vec<Problem> {
     let members = cx.obs.of_class(NodeClass::Member);
     let mut sizes: Vec<u64> =
         members.flat_map(|n| cx.disks().of_stores(n)).filter_map(|(_, disk)| Some(disk?.size)).collect();
@@ -338,8 +406,20 @@ fn open_files_limit_below(new: &Joining<'_>, wanted: u64) -> Option<u64> {
     limit?.hard.filter(|hard| *hard < wanted)
 }
 
+pub(super) const HOST_OPEN_FILES: Check = Check {
+    name: "host-open-files",
+    what: "a new host allows enough open files: 1700 for each store, and 256",
+    source: "server/config_unix.go",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_open_files,
+    ..Check::DEFAULT
+};
+
 /// Only the hard limit counts, because kwbase raises its soft limit up to it (observed on V3.2.1).
-pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
+fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx).into_iter().filter(|new| !new.facts.by_service) {
         let least = open_files_needed(&new, FILES_REQUIRED);
@@ -358,7 +438,18 @@ pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_limits(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_LIMITS: Check = Check {
+    name: "host-limits",
+    what: "open files, locked memory and `vm.max_map_count` are as in KWDB's service",
+    source: "server/config_unix.go; kaiwudb.service (kaiwudb_install.sh)",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_limits,
+    ..Check::DEFAULT
+};
+
+fn check_limits(cx: &Context<'_>) -> Vec<Problem> {
     // Hosts often have the same limits, so report those together.
     let mut groups: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
     // Skip deploy.sh hosts: the installed service sets all three limits at every start.
@@ -490,8 +581,18 @@ fn clock_problem(cx: &Context<'_>, skewed: Skewed<'_>) -> Problem {
         .retry(Retry::WhenFactChanges(format!("the clock of host {}", skewed.host)))
 }
 
+pub(super) const HOST_CLOCK_UNCLEAR: Check = Check {
+    name: "host-clock-unclear",
+    what: "the link is fast enough to judge a new host's clock",
+    source: "a measurement is only as exact as its round trips",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_unjudged_clocks,
+    ..Check::DEFAULT
+};
+
 /// Over a slow link, the error of the measurement can hide a skew that ends the node.
-pub(super) fn find_unjudged_clocks(cx: &Context<'_>) -> Vec<Problem> {
+fn find_unjudged_clocks(cx: &Context<'_>) -> Vec<Problem> {
     const LARGEST_HIDDEN_SKEW: SignedDuration = SignedDuration::from_secs(1);
 
     let skewed = skewed_hosts(cx);
@@ -515,15 +616,48 @@ pub(super) fn find_unjudged_clocks(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn find_mild_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_CLOCK: Check = Check {
+    name: "host-clock",
+    what: "a new host's clock agrees with those of the members' hosts",
+    source: "nodes end themselves at 80 % of --max-offset (500 ms)",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_mild_clock_skew,
+    ..Check::DEFAULT
+};
+
+fn find_mild_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
     skewed_hosts(cx).into_iter().filter(|s| !s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }
 
-pub(super) fn find_fatal_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_CLOCK_FAR: Check = Check {
+    name: "host-clock-far",
+    what: "a new host's clock is within `max_clock_skew` of the members'",
+    source: "nodes end themselves at 80 % of --max-offset (500 ms)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Harm),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_fatal_clock_skew,
+    ..Check::DEFAULT
+};
+
+fn find_fatal_clock_skew(cx: &Context<'_>) -> Vec<Problem> {
     skewed_hosts(cx).into_iter().filter(|s| s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }
 
-pub(super) fn find_leftovers(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_LEFTOVERS: Check = Check {
+    name: "host-leftovers",
+    what: "no host has leftover private keys or temporary certificates",
+    source: "/tmp/kaiwudb_certs, kaiwudb_certs.tar.gz (KWDB pages); <certs_dir>.new-*, .gone-*, \
+             kwdb-scale-* (ours)",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_leftovers,
+    ..Check::DEFAULT
+};
+
+fn find_leftovers(cx: &Context<'_>) -> Vec<Problem> {
     let mut lines = Vec::new();
     for (host, facts) in &cx.obs.hosts {
         let machine = facts.known().and_then(|f| f.machine.as_deref());
@@ -555,7 +689,17 @@ pub(super) fn find_leftovers(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn report_unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_UNTOLD: Check = Check {
+    name: "host-untold",
+    what: "what could not be read on a new host",
+    source: "unknown is never a pass",
+    severities: Severities::for_joins(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_unknown_facts,
+    ..Check::DEFAULT
+};
+
+fn report_unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(Fact::Known(facts)) = cx.obs.hosts.get(host) else { continue };

@@ -1,8 +1,8 @@
 //! Checks on how nodes are marked and stopped, and on the hosts that need kwbase for that.
 
 use super::subjects::marks_on_hosts;
-use super::{Problem, authority, script};
-use crate::assess::{Choice, Context, Retry};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, authority, script};
+use crate::assess::{Choice, Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::{Means, Node};
@@ -19,7 +19,17 @@ pub(super) fn stopped_by_service<'a>(cx: &'a Context<'_>) -> impl Iterator<Item 
     })
 }
 
-pub(super) fn report_how_nodes_are_controlled(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const MEANS: Check = Check {
+    name: "means",
+    what: "how nodes are decommissioned and stopped, and why so",
+    source: "the caller's configuration",
+    severities: Severities::for_changes(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_how_nodes_are_controlled,
+    ..Check::DEFAULT
+};
+
+fn report_how_nodes_are_controlled(cx: &Context<'_>) -> Vec<Problem> {
     let Some(means) = &cx.obs.means else { return Vec::new() };
 
     let message = if cx.leaving.is_empty() {
@@ -123,9 +133,21 @@ fn unreadable_credentials(facts: &HostFacts) -> Option<(String, String)> {
     Some((why, cure))
 }
 
+pub(super) const STOPPING_HOST: Check = Check {
+    name: "stopping-host",
+    what: "if a unit or a container keeps a leaving node: its host has `kwbase` and the certificate of \
+           root",
+    source: "the stop asks a member that stays at the last moment, from there",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_hosts_can_stop,
+    ..Check::DEFAULT
+};
+
 /// Checks that the host of each node that a service stops can query the cluster, because its stop command
 /// does that first.
-pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
+fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
@@ -178,8 +200,19 @@ fn stop_problem(node: NodeId, host: &HostName, why: &str, cure: &str) -> Problem
         .retry(Retry::WhenFactChanges(format!("kwbase of host {host}")))
 }
 
+pub(super) const STOP_WORKS: Check = Check {
+    name: "stop-works",
+    what: "the read-only commands of each stop succeed; tried when no other check refuses",
+    source: "a stop that fails comes after all data has moved",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::StopTrial],
+    run: report_stop_errors,
+    ..Check::DEFAULT
+};
+
 /// Reports the leaving nodes for which a dry run, the read-only part of stopping them, has failed.
-pub(super) fn report_stop_errors(cx: &Context<'_>) -> Vec<Problem> {
+fn report_stop_errors(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (node, (kind, error)) in &cx.details.stop_errors {
         let problem = Problem::new(format!("{node} could not be stopped once it is empty"))
@@ -208,8 +241,19 @@ fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
     all.filter_map(|host| Some(format!("{host}: {}", why(host)?))).collect()
 }
 
+pub(super) const MARKING_HOST: Check = Check {
+    name: "marking-host",
+    what: "without the admin RPC: a remaining host has `kwbase` and the certificate of root",
+    source: "decommission is an RPC as root (server/admin.go)",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_a_host_can_mark,
+    ..Check::DEFAULT
+};
+
 /// Checks that some host can run `kwbase node decommission`, if nodes are marked by that command.
-pub(super) fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
+fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
     if !marks_on_hosts(cx) {
         return Vec::new();
     }

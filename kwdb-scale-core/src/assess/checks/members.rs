@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::sickness::{describe, diagnosis_of};
 use super::subjects::{comma_separated, name};
-use super::{Problem, gone, take_over};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, Subject, When, gone, take_over};
 use crate::assess::remedy::{AWAIT_REPAIR, cure_for_empty};
-use crate::assess::{Context, OperationKind, Remedy, Retry};
+use crate::assess::{Context, OperationKind, Remedy, Retry, Severity};
 use crate::diagnosis::Adviser;
 use crate::fact::Fact;
 use crate::observation::Node;
@@ -15,7 +15,18 @@ use crate::policy::MIN_MEMBERS;
 use crate::topology::{Address, NodeClass, NodeId, StartMode, format_node_ids, is_wildcard_host};
 use crate::version::Version;
 
-pub(super) fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const MEMBERS_KNOWN: Check = Check {
+    name: "members-known",
+    what: "the membership of every node is known",
+    source: "unknown is never a pass",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::DataLoss),
+    subject: Some(Subject::Health),
+    run: check_classes_known,
+    ..Check::DEFAULT
+};
+
+fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.obs.of_class(NodeClass::Unknown) {
         let why = node
@@ -32,7 +43,18 @@ pub(super) fn check_classes_known(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_details_known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const MEMBERS_DESCRIBED: Check = Check {
+    name: "members-described",
+    what: "address, locality, start mode and release of every live node are known",
+    source: "gossip may lack a descriptor (kwdb_internal.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Warns,
+    subject: Some(Subject::Health),
+    run: check_details_known,
+    ..Check::DEFAULT
+};
+
+fn check_details_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.running_nodes() {
         let facts = [
@@ -51,7 +73,26 @@ pub(super) fn check_details_known(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const MEMBERS_ALIVE: Check = Check {
+    name: "members-alive",
+    what: "every member that is not stated to be gone is alive (`is_available` and `is_live`); with \
+           nothing to do, only `reach` is refused",
+    source: PAGE,
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        nothing: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Refuses(Cause::DataLoss),
+    inputs: &[Input::Cluster, Input::Hosts],
+    subject: Some(Subject::Health),
+    run: check_alive,
+    ..Check::DEFAULT
+};
+
+fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.present_nodes() {
         match node.class {
@@ -109,7 +150,19 @@ fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
     format!("{cure}; if it will not come back: {}", adviser.removal(gone::replace_or_remove_cure(cx)))
 }
 
-pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const TARGET_ALIVE: Check = Check {
+    name: "target-alive",
+    what: "no leaving node is down, unless `--gone` says that its machine is lost",
+    source: "a dead node that comes back has copies that nothing else brings back",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    subject: Some(Subject::Health),
+    run: check_target_alive,
+    ..Check::DEFAULT
+};
+
+fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in &cx.leaving {
         match node.class {
@@ -128,7 +181,23 @@ pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const NONE_DRAINING: Check = Check {
+    name: "none-draining",
+    what: "no node is draining",
+    source: "replicas on draining nodes are not counted for quorum (store_pool.go)",
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Refuses(Cause::DataLoss),
+    subject: Some(Subject::Health),
+    run: check_none_draining,
+    ..Check::DEFAULT
+};
+
+fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
     cx.running_nodes()
         .filter(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving))
         .filter_map(|n| match &n.draining {
@@ -152,7 +221,18 @@ fn marked_nodes(cx: &Context<'_>, is_wanted: impl Fn(&Node) -> bool) -> Vec<Node
     marked.filter(|n| is_wanted(n)).map(|n| n.id).collect()
 }
 
-pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const NONE_LEAVING: Check = Check {
+    name: "none-leaving",
+    what: "no other decommission is in progress; a repair first undoes one that is in its own journals",
+    source: "separate decommissions at once may not converge (cockroach#35156)",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::DataLoss),
+    subject: Some(Subject::Health),
+    run: check_none_leaving,
+    ..Check::DEFAULT
+};
+
+fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
     let cure = if cx.obs.counted_members() < MIN_MEMBERS {
         format!(
             "recommission it first: its removal cannot finish with fewer than {MIN_MEMBERS} other members"
@@ -183,7 +263,17 @@ pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const DRAINED_STILL_RUNNING: Check = Check {
+    name: "drained-still-running",
+    what: "no emptied or removed node still runs",
+    source: "a removed node restarted on its old store is live again (observed)",
+    severities: Severities::for_all(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Journals],
+    run: find_drained_but_running,
+    ..Check::DEFAULT
+};
+
+fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
     cx.obs
         .of_class(NodeClass::Leaving)
         .filter(|n| n.is_drained() && !cx.change.remove.contains(&n.id))
@@ -199,7 +289,17 @@ pub(super) fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn check_start_mode(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const START_MODE: Check = Check {
+    name: "start-mode",
+    what: "all nodes run in one start mode, and it can scale",
+    source: "kwbase start, start-single-replica; start-single-node never grows",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    run: check_start_mode,
+    ..Check::DEFAULT
+};
+
+fn check_start_mode(cx: &Context<'_>) -> Vec<Problem> {
     let problem = match &cx.mode {
         Fact::Known(StartMode::MultiReplica | StartMode::SingleReplica) => return Vec::new(),
         Fact::Known(StartMode::SingleNode) => {
@@ -219,7 +319,17 @@ fn list_start_modes(cx: &Context<'_>) -> Vec<String> {
     cx.present_nodes().map(|n| format!("{}: {}", n.id, n.start_mode)).collect()
 }
 
-pub(super) fn refuse_single_replica(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const SINGLE_REPLICA_SCALE_IN: Check = Check {
+    name: "single-replica-scale-in",
+    what: "a single-replica cluster is not scaled in",
+    source: PAGE,
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    run: refuse_single_replica,
+    ..Check::DEFAULT
+};
+
+fn refuse_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.single_replica() {
         return Vec::new();
     }
@@ -233,7 +343,17 @@ pub(super) fn refuse_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn check_version_supported(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const VERSION_SUPPORTED: Check = Check {
+    name: "version-supported",
+    what: "every live node runs V2.2.1 or newer",
+    source: "older open-source builds cannot join or decommission (cli/node.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    run: check_version_supported,
+    ..Check::DEFAULT
+};
+
+fn check_version_supported(cx: &Context<'_>) -> Vec<Problem> {
     cx.running_nodes()
         .filter_map(|n| Some((n, *n.version().known()?)))
         .filter(|(_, v)| *v < Version::OLDEST)
@@ -249,7 +369,17 @@ pub(super) fn check_version_supported(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const VERSION_UNIFORM: Check = Check {
+    name: "version-uniform",
+    what: "every live node runs the same release",
+    source: "membership does not change during an upgrade",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Warns,
+    run: check_version_uniform,
+    ..Check::DEFAULT
+};
+
+fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     let mut builds: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in cx.running_nodes() {
         if let Some(build) = node.build.known() {
@@ -293,8 +423,17 @@ fn is_newer_patch(build: &str) -> bool {
         && Version::parse(build).is_ok_and(|version| series(version) == series(Version::NEWEST))
 }
 
+pub(super) const VERSION_KNOWN: Check = Check {
+    name: "version-known",
+    what: "the release is known; a newer patch release is only a note",
+    source: "release table",
+    severities: Severities::for_changes(Severity::Warn),
+    run: check_version_known,
+    ..Check::DEFAULT
+};
+
 /// Reports each release that nodes run and this library does not know. A newer patch release is only a note.
-pub(super) fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
+fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut unknown: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for node in cx.running_nodes() {
         let Some(build) = node.build.known() else { continue };
@@ -316,7 +455,19 @@ pub(super) fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-pub(super) fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const MEMBERS_REMAIN: Check = Check {
+    name: "members-remain",
+    what: "at least 3 live members remain",
+    source: PAGE,
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    when: &[When::Plan, When::Start, When::Mark],
+    subject: Some(Subject::Members),
+    run: check_enough_remain,
+    ..Check::DEFAULT
+};
+
+fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
     let after = cx.live_after();
     if after >= MIN_MEMBERS {
         return Vec::new();
@@ -353,7 +504,17 @@ pub(super) fn check_enough_remain(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn find_bad_addresses(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const MEMBERS_ADDRESSES: Check = Check {
+    name: "members-addresses",
+    what: "each live member advertises an address of its own, which is no wildcard",
+    source: "a node with a copied unit joins under any address (observed)",
+    severities: Severities::for_all(Severity::Warn),
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_bad_addresses,
+    ..Check::DEFAULT
+};
+
+fn find_bad_addresses(cx: &Context<'_>) -> Vec<Problem> {
     let mut by_address: BTreeMap<&Address, Vec<NodeId>> = BTreeMap::new();
     for node in cx.obs.of_class(NodeClass::Member) {
         if let Some(address) = node.address.known() {

@@ -1,8 +1,8 @@
 //! Compares the memory that a new node's flags claim with that of the members, and with that of its machine.
 
-use super::Problem;
 use super::subjects::joining;
-use crate::assess::Context;
+use super::{Check, Input, Problem, Severities};
+use crate::assess::{Context, Severity};
 use crate::host_facts::HostFacts;
 use crate::observation::Node;
 use crate::start_command::MemoryFlags;
@@ -12,8 +12,18 @@ use crate::words::size;
 /// The flags with which the members run, by host.
 type Members<'a> = [(&'a HostName, MemoryFlags)];
 
+pub(super) const HOST_MEMORY: Check = Check {
+    name: "host-memory",
+    what: "a new node has a member's `--cache` and `--max-sql-memory`, and they fit its machine",
+    source: "a configuration can be older than the members' flags",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_sizes,
+    ..Check::DEFAULT
+};
+
 /// Finds new nodes whose memory flags differ from those of every member, or exceed their machine's memory.
-pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
+fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
     let members_flags =
         Vec::from_iter(cx.obs.of_class(NodeClass::Member).filter_map(|node| running_flags(cx, node)));
 

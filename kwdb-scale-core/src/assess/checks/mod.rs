@@ -1,5 +1,5 @@
-//! The type of a check, and of the problems that it finds. `catalogue.rs` lists the checks, and each other
-//! file has the functions of one subject.
+//! The type of a check, and of the problems that it finds. `catalogue.rs` has the order of the checks, and
+//! each other file has those of one subject.
 
 mod addresses;
 mod authority;
@@ -30,6 +30,7 @@ mod processes;
 mod ranges;
 mod rate;
 mod replica_rows;
+mod request;
 mod rounds;
 mod script;
 mod series;
@@ -70,6 +71,8 @@ use crate::topology::HostName;
 /// The fact named in [`Retry::WhenFactChanges`] if a host, a node or an issuer has not answered.
 pub(super) const NO_ANSWER: &str = "a missing answer";
 
+const PAGE: &str = "KWDB page \"Cluster Scaling\"";
+
 /// A check that produces refusals, warnings or information.
 #[derive(Clone, Copy, Debug)]
 pub struct Check {
@@ -96,6 +99,26 @@ struct Severities {
     replace: Option<Severity>,
     /// For a request that is fulfilled already.
     nothing: Option<Severity>,
+}
+
+impl Severities {
+    const NONE: Self = Self { scale_out: None, scale_in: None, replace: None, nothing: None };
+
+    const fn for_joins(severity: Severity) -> Self {
+        Self { scale_out: Some(severity), replace: Some(severity), ..Self::NONE }
+    }
+
+    const fn for_removals(severity: Severity) -> Self {
+        Self { scale_in: Some(severity), replace: Some(severity), ..Self::NONE }
+    }
+
+    const fn for_changes(severity: Severity) -> Self {
+        Self { scale_in: Some(severity), ..Self::for_joins(severity) }
+    }
+
+    const fn for_all(severity: Severity) -> Self {
+        Self { nothing: Some(severity), ..Self::for_changes(severity) }
+    }
 }
 
 /// What a check does in a repair.
@@ -165,6 +188,19 @@ pub(super) enum Subject {
 }
 
 impl Check {
+    /// Each check sets at least its texts and its severities.
+    const DEFAULT: Self = Self {
+        name: "",
+        what: "",
+        source: "",
+        severities: Severities::NONE,
+        repair: InRepair::Same,
+        inputs: &[Input::Cluster],
+        when: &[When::Plan, When::Start],
+        subject: None,
+        run: |_| Vec::new(),
+    };
+
     /// Returns `true` if the caller runs this check and reports its findings.
     #[doc(hidden)]
     pub fn is_run_by_caller(&self) -> bool {

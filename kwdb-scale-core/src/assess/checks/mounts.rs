@@ -1,9 +1,9 @@
 //! Checks that the directories of a new node are on the intended file systems.
 
-use super::Problem;
 use super::machine::member_machines;
 use super::subjects::joining_machines;
-use crate::assess::Context;
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::{Context, Severity};
 use crate::host_facts::{DirectoryUse, Machine};
 
 fn stores_on_root(machine: &Machine) -> Option<Vec<&str>> {
@@ -17,8 +17,21 @@ fn stores_on_root(machine: &Machine) -> Option<Vec<&str>> {
     Some(on_root)
 }
 
+pub(super) const HOST_DISK_MOUNTED: Check = Check {
+    name: "host-disk-mounted",
+    what: "no data disk of a new host is in `/etc/fstab` but not mounted; a warning if only the new \
+           store is on the root file system",
+    source: "a later mount hides the store",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::DataLoss),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_mounted,
+    ..Check::DEFAULT
+};
+
 /// Finds new hosts whose data disk is not mounted, judging by /etc/fstab or by what the members have.
-pub(super) fn check_mounted(cx: &Context<'_>) -> Vec<Problem> {
+fn check_mounted(cx: &Context<'_>) -> Vec<Problem> {
     let root_stores_by_member =
         Vec::from_iter(member_machines(cx).into_iter().filter_map(|(_, machine)| stores_on_root(machine)));
     let members_have_data_disks =

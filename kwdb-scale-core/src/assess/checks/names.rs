@@ -6,13 +6,26 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{Problem, subjects};
-use crate::assess::{Context, Retry};
+use super::{Check, InRepair, Input, Problem, Severities, When, subjects};
+use crate::assess::{Context, Retry, Severity};
 use crate::host_facts::HostFacts;
 use crate::observation::{Node, Reach, Service};
 use crate::topology::Address;
 
-pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_NAMES: Check = Check {
+    name: "host-names",
+    what: "the hosts of new nodes and members can resolve each other's names; only a warning for \
+           containers of your own",
+    source: "such a node joins, and gets no range (observed)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_unresolvable_names,
+    ..Check::DEFAULT
+};
+
+fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
     let unresolved: Vec<_> =
         cx.obs.reach.iter().filter_map(|connection| unknown_name(cx, connection)).collect();
     if unresolved.is_empty() {
@@ -51,9 +64,21 @@ fn unknown_name<'a>(cx: &Context<'a>, connection: &Reach) -> Option<(&'a HostFac
     facts.setup.resolved.get(&name)?.is_empty().then_some((facts, name))
 }
 
+pub(super) const HOST_LOOPBACK: Check = Check {
+    name: "host-loopback",
+    what: "a new node does not listen on loopback, by name or number, unless the members do",
+    source: "Debian resolves a machine's own name to 127.0.1.1",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_loopback_listeners,
+    ..Check::DEFAULT
+};
+
 /// Finds new nodes that would listen on loopback although the members do not. Debian and Ubuntu resolve a
 /// machine's own name to 127.0.1.1.
-pub(super) fn find_loopback_listeners(cx: &Context<'_>) -> Vec<Problem> {
+fn find_loopback_listeners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in subjects::joining_machines(cx) {
         // A node that deploy.sh starts listens on all addresses.

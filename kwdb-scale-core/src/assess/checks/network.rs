@@ -3,9 +3,9 @@
 //! A connection to a member must find an open port. Nothing listens on a new host yet, so a refused
 //! connection also proves that it is reachable, and only a lack of response is a problem.
 
-use super::Problem;
 use super::sickness::diagnosis_of;
-use crate::assess::{Context, Retry};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::PortState;
 use crate::observation::{Node, Reach, Service};
@@ -66,11 +66,33 @@ fn goes_to_machine_of(connection: &Reach, node: &Node) -> bool {
     addresses.any(|address| with_port(address).0 == machine)
 }
 
-pub(super) fn check_reachable(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_REACH: Check = Check {
+    name: "host-reach",
+    what: "new hosts and members reach each other on the RPC and SQL ports",
+    source: "--advertise-addr; nodes dial each other",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_reachable,
+    ..Check::DEFAULT
+};
+
+fn check_reachable(cx: &Context<'_>) -> Vec<Problem> {
     connection_problems(cx, |connection| connection.service != Service::Brpc)
 }
 
-pub(super) fn warn_untested_connections(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_REACH_UNTESTED: Check = Check {
+    name: "host-reach-untested",
+    what: "the connections from a new host could be tested",
+    source: "unknown is never a pass",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: warn_untested_connections,
+    ..Check::DEFAULT
+};
+
+fn warn_untested_connections(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in super::subjects::joining(cx) {
         let mut outgoing = cx.obs.reach.iter().filter(|connection| connection.from == *host);
@@ -85,9 +107,21 @@ pub(super) fn warn_untested_connections(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const HOST_REACH_BRPC: Check = Check {
+    name: "host-reach-brpc",
+    what: "new hosts and members reach each other on the brpc port; only a warning if the connection \
+           is refused",
+    source: "--brpc-addr; its addresses are the inventory's",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_brpc,
+    ..Check::DEFAULT
+};
+
 /// Checks the brpc port, because time-series queries hang if a firewall drops its packets. A refused
 /// connection only warns, since the configured address may just be wrong.
-pub(super) fn check_brpc(cx: &Context<'_>) -> Vec<Problem> {
+fn check_brpc(cx: &Context<'_>) -> Vec<Problem> {
     let is_dropped = |connection: &Reach| {
         connection.service == Service::Brpc && connection.state == Fact::Known(PortState::NoAnswer)
     };

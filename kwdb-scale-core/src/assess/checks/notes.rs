@@ -1,7 +1,7 @@
 //! Informational findings, mostly from the notes in KWDB's manual.
 
-use super::Problem;
-use crate::assess::Context;
+use super::{Check, InRepair, PAGE, Problem, Severities};
+use crate::assess::{Context, Severity};
 use crate::fact::Fact;
 use crate::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use crate::request::{Finish, Redistribution};
@@ -10,36 +10,90 @@ fn note(text: impl Into<String>) -> Vec<Problem> {
     vec![Problem::new(text)]
 }
 
-pub(super) fn note_incomplete_queries(_: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_QUERIES: Check = Check {
+    name: "note-queries",
+    what: "queries may be incomplete meanwhile",
+    source: PAGE,
+    severities: Severities::for_changes(Severity::Info),
+    run: note_incomplete_queries,
+    ..Check::DEFAULT
+};
+
+fn note_incomplete_queries(_: &Context<'_>) -> Vec<Problem> {
     note(
         "queries may be temporarily incomplete during the operation, and last_row may return NULL for a device; \
          afterwards the data is complete",
     )
 }
 
-pub(super) fn note_index_ddl_timeouts(_: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_TS_DDL: Check = Check {
+    name: "note-ts-ddl",
+    what: "DDL of time-series indexes may time out meanwhile",
+    source: PAGE,
+    severities: Severities::for_changes(Severity::Info),
+    run: note_index_ddl_timeouts,
+    ..Check::DEFAULT
+};
+
+fn note_index_ddl_timeouts(_: &Context<'_>) -> Vec<Problem> {
     note(
         "CREATE INDEX and DROP INDEX on time-series tables may return timeout errors during the \
          operation: retry them afterwards",
     )
 }
 
-pub(super) fn note_disk_usage_rises(_: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_DISK: Check = Check {
+    name: "note-disk",
+    what: "disk usage may rise meanwhile",
+    source: PAGE,
+    severities: Severities::for_changes(Severity::Info),
+    run: note_disk_usage_rises,
+    ..Check::DEFAULT
+};
+
+fn note_disk_usage_rises(_: &Context<'_>) -> Vec<Problem> {
     note("disk usage may temporarily rise while data moves")
 }
 
-pub(super) fn note_off_peak(_: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_OFF_PEAK: Check = Check {
+    name: "note-off-peak",
+    what: "scale during off-peak hours",
+    source: PAGE,
+    severities: Severities::for_changes(Severity::Info),
+    run: note_off_peak,
+    ..Check::DEFAULT
+};
+
+fn note_off_peak(_: &Context<'_>) -> Vec<Problem> {
     note("scale during off-peak hours to keep the effect on business small")
 }
 
-pub(super) fn note_alter_prolongs_moves(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_ALTER: Check = Check {
+    name: "note-alter",
+    what: "avoid frequent ALTER during redistribution",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Info),
+    run: note_alter_prolongs_moves,
+    ..Check::DEFAULT
+};
+
+fn note_alter_prolongs_moves(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
     note("avoid frequent ALTER statements during redistribution: they may prolong it")
 }
 
-pub(super) fn note_redistribution_switch(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_REDISTRIBUTION: Check = Check {
+    name: "note-redistribution",
+    what: "what the redistribution setting stops and what it does not",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Info),
+    run: note_redistribution_switch,
+    ..Check::DEFAULT
+};
+
+fn note_redistribution_switch(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
@@ -58,7 +112,16 @@ pub(super) fn note_redistribution_switch(cx: &Context<'_>) -> Vec<Problem> {
     })
 }
 
-pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_SINGLE_REPLICA: Check = Check {
+    name: "note-single-replica",
+    what: "existing data of a single-replica cluster stays where it is",
+    source: PAGE,
+    severities: Severities { scale_out: Some(Severity::Info), ..Severities::NONE },
+    run: note_single_replica,
+    ..Check::DEFAULT
+};
+
+fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.single_replica() {
         return Vec::new();
     }
@@ -68,7 +131,17 @@ pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     )
 }
 
-pub(super) fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_CLIENTS: Check = Check {
+    name: "note-clients",
+    what: "clients must leave a node before it stops",
+    source: PAGE,
+    severities: Severities::for_removals(Severity::Info),
+    repair: InRepair::Skipped,
+    run: note_clients_must_leave,
+    ..Check::DEFAULT
+};
+
+fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
     note(match cx.request.options.finish {
         Finish::Stop => {
             "move clients off each leaving node: it serves SQL until it is stopped, and open transactions then \
@@ -100,8 +173,17 @@ fn expected_moves(counts: &[u64], at_a_time: usize, mut members: usize) -> u64 {
     moves
 }
 
+pub(super) const REPLICA_MOVES: Check = Check {
+    name: "replica-moves",
+    what: "how many replicas will move, together or in batches",
+    source: "measured on a real V3.2.1 (docs/reference/performance.md)",
+    severities: Severities::for_removals(Severity::Info),
+    run: estimate_moves,
+    ..Check::DEFAULT
+};
+
 /// Notes how many replicas will move, and how many more it takes if the nodes do not leave together.
-pub(super) fn estimate_moves(cx: &Context<'_>) -> Vec<Problem> {
+fn estimate_moves(cx: &Context<'_>) -> Vec<Problem> {
     let mut counts = Vec::new();
     for node in &cx.leaving {
         match &node.replicas {
@@ -148,7 +230,17 @@ fn percent_more(value: u64, base: u64) -> u64 {
     value.saturating_sub(base).saturating_mul(100) / base.max(1)
 }
 
-pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const DRAINED_SCHEDULES: Check = Check {
+    name: "drained-schedules",
+    what: "no node is drained and then left running",
+    source: "such a node fires SQL schedules and cannot run them (observed)",
+    severities: Severities::for_removals(Severity::Warn),
+    repair: InRepair::Skipped,
+    run: warn_blocked_schedules,
+    ..Check::DEFAULT
+};
+
+fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
     let options = &cx.request.options;
     if !options.drain || options.finish != Finish::LeaveDrained {
         return Vec::new();
@@ -158,7 +250,17 @@ pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("stop the node soon, or leave it running without draining it")]
 }
 
-pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_REBALANCE: Check = Check {
+    name: "note-rebalance",
+    what: "`CONFIGURE ZONE USING REBALANCE` is refused for a while after a removal",
+    source: "observed on V3.2.1",
+    severities: Severities::for_removals(Severity::Info),
+    repair: InRepair::Skipped,
+    run: note_rebalance,
+    ..Check::DEFAULT
+};
+
+fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
@@ -173,7 +275,16 @@ pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     ))
 }
 
-pub(super) fn note_how_to_rejoin(_: &Context<'_>) -> Vec<Problem> {
+pub(super) const NOTE_REJOIN: Check = Check {
+    name: "note-rejoin",
+    what: "a removed node comes back only as a new one",
+    source: PAGE,
+    severities: Severities::for_removals(Severity::Info),
+    run: note_how_to_rejoin,
+    ..Check::DEFAULT
+};
+
+fn note_how_to_rejoin(_: &Context<'_>) -> Vec<Problem> {
     note("to add a decommissioned node back, clear its data directory first and join it as a new node")
 }
 

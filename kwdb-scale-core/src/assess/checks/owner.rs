@@ -1,9 +1,9 @@
 //! Checks on the owner of a node's process: the systemd unit or container through which it is started and
 //! stopped.
 
-use super::{Problem, means, service, subjects};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When, means, service, subjects};
 use crate::assess::disks::node_of;
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUser, HostFacts, Machine, Owner, StartLine, UNIT};
 use crate::observation::Node;
@@ -186,10 +186,23 @@ fn check_owner_exists(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) 
     }
 }
 
+pub(super) const PROCESS_OWNER: Check = Check {
+    name: "process-owner",
+    what: "the unit or container of a node is configured and exists; that of a new node starts it as \
+           configured and joins a member; nothing starts a leaving node again",
+    source: "systemd, or the engine, starts and stops it by that name",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round, When::Installed],
+    run: check_owners,
+    ..Check::DEFAULT
+};
+
 /// Checks the units and containers of joining and leaving nodes. That of a new node must exist and start the
 /// configured node. That of a leaving node must run exactly that node, and must not be restarted after its
 /// stop.
-pub(super) fn check_owners(cx: &Context<'_>) -> Vec<Problem> {
+fn check_owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in subjects::joining_machines(cx) {
         if !subjects::is_installed_by(cx.request, new.facts) {
@@ -344,9 +357,20 @@ fn check_leaving_owner(node: &Node, host: &HostName, facts: &HostFacts) -> Vec<P
     problems
 }
 
+pub(super) const PROCESS_OWNER_UNREPORTED: Check = Check {
+    name: "process-owner-unreported",
+    what: "the caller's own ports report the unit or container of a leaving node",
+    source: "unknown is never a pass",
+    severities: Severities::for_removals(Severity::Warn),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_unreported_owners,
+    ..Check::DEFAULT
+};
+
 /// Finds leaving nodes that run in a unit or container, but whose host `NodeLifecycle::owned` does not list.
 /// The operation would then not check that the unit or container has stopped.
-pub(super) fn find_unreported_owners(cx: &Context<'_>) -> Vec<Problem> {
+fn find_unreported_owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in cx.leaving.iter().filter_map(|node| cx.hosts.host_of(node)) {
         let Some(Fact::Known(facts)) = cx.obs.hosts.get(host) else { continue };

@@ -1,8 +1,8 @@
 //! Checks on the addresses at which nodes listen.
 
-use super::Problem;
 use super::subjects::{comma_separated, is_installed_by, joining, joining_machines, name};
-use crate::assess::{Context, Retry};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, When};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Machine};
 use crate::observation::Node;
@@ -21,7 +21,19 @@ fn place_of_addresses(facts: &HostFacts) -> String {
     }
 }
 
-pub(super) fn check_ports_free(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_PORTS_FREE: Check = Check {
+    name: "host-ports-free",
+    what: "nothing listens at a new host's addresses",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_ports_free,
+    ..Check::DEFAULT
+};
+
+fn check_ports_free(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
         if let Some(machine) = &facts.machine
@@ -63,9 +75,21 @@ fn used_ports_cure(facts: &HostFacts) -> String {
     }
 }
 
+pub(super) const HOST_LISTEN_ADDRESS: Check = Check {
+    name: "host-listen-address",
+    what: "a new host has the addresses at which its node is to listen",
+    source: "a node that cannot listen ends at its start (bind: cannot assign requested address)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_listen_address,
+    ..Check::DEFAULT
+};
+
 /// Finds listen addresses of a new node that its machine does not have. Usually this means that the commands
 /// reach a different machine than intended, or that its unit was copied from another.
-pub(super) fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
+fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // A node that deploy.sh starts listens on all addresses.
     for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
@@ -135,7 +159,17 @@ fn other_port_problem(
     Problem::new(message).cure(cure)
 }
 
-pub(super) fn check_configured_port(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_OTHER_PORT: Check = Check {
+    name: "host-other-port",
+    what: "a new node listens on the port that it advertises",
+    source: "seen on a real V3.2.1: the node joins all the same",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Configuration],
+    run: check_configured_port,
+    ..Check::DEFAULT
+};
+
+fn check_configured_port(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let unit = cx.host_facts(host).filter(|facts| flags_of_unit(facts).is_some());
@@ -151,8 +185,18 @@ pub(super) fn check_configured_port(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const HOST_LISTEN_PORT: Check = Check {
+    name: "host-listen-port",
+    what: "the same, if the port is KWDB's default or comes from the host's unit",
+    source: "seen on a real V3.2.1: the node joins all the same",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Configuration],
+    run: check_unconfigured_port,
+    ..Check::DEFAULT
+};
+
 /// Like [`check_configured_port`], for a port that comes from KWDB's default or from a unit.
-pub(super) fn check_unconfigured_port(cx: &Context<'_>) -> Vec<Problem> {
+fn check_unconfigured_port(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
         // An installation listens where it advertises, and a container publishes its port under any number.
@@ -174,9 +218,20 @@ pub(super) fn check_unconfigured_port(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const MEMBERS_REACHED: Check = Check {
+    name: "members-reached",
+    what: "each member without a replica listens on the port that it advertises",
+    source: "seen on a real V3.2.1: such a node is live, but gets no replica",
+    severities: Severities::for_all(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_unreached_members,
+    ..Check::DEFAULT
+};
+
 /// Finds members that have got no replica, and listen on another port than they advertise. Such a node is
 /// live, because it makes its own connections.
-pub(super) fn find_unreached_members(cx: &Context<'_>) -> Vec<Problem> {
+fn find_unreached_members(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.obs.of_class(NodeClass::Member).filter(|node| node.replicas == Fact::Known(0)) {
         if let Some(advertised) = node.address.known().and_then(Address::port)

@@ -1,7 +1,7 @@
 //! Warnings about the process of a leaving node, which may come back or use other directories than we know.
 
-use super::Problem;
-use crate::assess::Context;
+use super::{Check, InRepair, Input, Problem, Severities};
+use crate::assess::{Context, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, NodeProcess, Owner};
 use crate::observation::Node;
@@ -20,7 +20,18 @@ fn leaving_processes<'a>(
     })
 }
 
-pub(super) fn find_unmatched_processes(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const PROCESS_UNSEEN: Check = Check {
+    name: "process-unseen",
+    what: "the process of a live leaving node is found on its host, and uses the configured stores",
+    source: "unknown is never a pass",
+    severities: Severities::for_removals(Severity::Warn),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_unmatched_processes,
+    ..Check::DEFAULT
+};
+
+fn find_unmatched_processes(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (node, facts, process) in leaving_processes(cx) {
         let id = node.id;
@@ -53,9 +64,20 @@ pub(super) fn find_unmatched_processes(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
+pub(super) const PROCESS_SERVICE: Check = Check {
+    name: "process-service",
+    what: "no leaving node runs in a user unit, or in a service such as cron that cannot be its owner",
+    source: "such a service restarted a removed node (observed)",
+    severities: Severities::for_removals(Severity::Warn),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_restarting_services,
+    ..Check::DEFAULT
+};
+
 /// Finds leaving nodes that run in a service, such as a systemd unit, which is not configured as their owner.
 /// The scale-in would stop only the process, and the service might start it again.
-pub(super) fn find_restarting_services(cx: &Context<'_>) -> Vec<Problem> {
+fn find_restarting_services(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
@@ -72,8 +94,19 @@ pub(super) fn find_restarting_services(cx: &Context<'_>) -> Vec<Problem> {
     problems.collect()
 }
 
+pub(super) const PROCESS_DEPENDENTS: Check = Check {
+    name: "process-dependents",
+    what: "no other unit is stopped together with a leaving node's",
+    source: "Requires=, BindsTo= and PartOf= (systemd.unit)",
+    severities: Severities::for_removals(Severity::Warn),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_dependent_units,
+    ..Check::DEFAULT
+};
+
 /// Finds the units that the stop of a leaving node's unit would end too.
-pub(super) fn find_dependent_units(cx: &Context<'_>) -> Vec<Problem> {
+fn find_dependent_units(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }

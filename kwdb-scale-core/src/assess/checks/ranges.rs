@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::subjects::{comma_separated, name};
-use super::{Problem, truncated_list};
-use crate::assess::{Context, Retry};
+use super::{Cause, Check, InRepair, PAGE, Problem, Severities, Subject, truncated_list};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::health::{UnderReplicated, live_nodes, lost_stores, page_health, stale_status};
 use crate::policy::TIME_UNTIL_DEAD;
@@ -36,7 +36,18 @@ impl<'a> RangeIndex<'a> {
     }
 }
 
-pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const RANGES_AVAILABLE: Check = Check {
+    name: "ranges-available",
+    what: "every range has a live quorum",
+    source: PAGE,
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::DataLoss),
+    subject: Some(Subject::Health),
+    run: check_available,
+    ..Check::DEFAULT
+};
+
+fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     let health = match &cx.health {
         Fact::Known(health) => health,
         Fact::Unknown(why) => return vec![Problem::unknown("the health of ranges", why).after_secs(10)],
@@ -84,7 +95,23 @@ fn describe_under_replicated(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Ve
     )
 }
 
-pub(super) fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const RANGES_REPLICATED: Check = Check {
+    name: "ranges-replicated",
+    what: "every range has the live replicas that it needs",
+    source: PAGE,
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Skipped,
+    subject: Some(Subject::Health),
+    run: check_replicated,
+    ..Check::DEFAULT
+};
+
+fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
     if health.under_replicated.is_empty() {
         return Vec::new();
@@ -120,10 +147,19 @@ pub(super) fn check_replicated(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
+pub(super) const RANGES_UNCLEAR: Check = Check {
+    name: "ranges-unclear",
+    what: "each range's zone configuration is clear; else the greatest number of replicas counts",
+    source: "descriptors do not name partitions",
+    severities: Severities::for_changes(Severity::Warn),
+    run: report_unclear_factors,
+    ..Check::DEFAULT
+};
+
 /// Reports ranges that may be under-replicated, but whose replication factor is unclear. For example, the
 /// ranges of a dropped or truncated table remain until garbage collection (25 hours by default), but
 /// `kwdb_internal.zones` no longer has their zone.
-pub(super) fn report_unclear_factors(cx: &Context<'_>) -> Vec<Problem> {
+fn report_unclear_factors(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
     if health.unclear.is_empty() {
         return Vec::new();
@@ -145,7 +181,23 @@ pub(super) fn report_unclear_factors(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).evidence(lines)]
 }
 
-pub(super) fn check_stores_known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const RANGES_MAPPED: Check = Check {
+    name: "ranges-mapped",
+    what: "every replica is on a store of a known node",
+    source: "unknown is never a pass",
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Refuses(Cause::DataLoss),
+    subject: Some(Subject::Health),
+    run: check_stores_known,
+    ..Check::DEFAULT
+};
+
+fn check_stores_known(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
     if health.unmapped.is_empty() {
         return Vec::new();
@@ -164,7 +216,16 @@ pub(super) fn check_stores_known(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn report_moving_replicas(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const MOVES_UNDER_WAY: Check = Check {
+    name: "moves-under-way",
+    what: "no replica is being moved",
+    source: "a learner is a copy being made",
+    severities: Severities::for_changes(Severity::Warn),
+    run: report_moving_replicas,
+    ..Check::DEFAULT
+};
+
+fn report_moving_replicas(cx: &Context<'_>) -> Vec<Problem> {
     match &cx.health {
         Fact::Known(health) if health.with_learners > 0 => {
             vec![
@@ -176,8 +237,24 @@ pub(super) fn report_moving_replicas(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
+pub(super) const PAGE_QUERY: Check = Check {
+    name: "page-query",
+    what: "the query of the KWDB page finds no unavailable and no under-replicated range",
+    source: PAGE,
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Warns,
+    subject: Some(Subject::Health),
+    run: check_health_metrics,
+    ..Check::DEFAULT
+};
+
 /// Checks that the nodes' own metrics count no unavailable or under-replicated range, as KWDB's manual asks.
-pub(super) fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
+fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
     // The check `status-fresh` reports missing and stale status rows.
     if !stale_status(cx.obs, cx.policy.max_status_age).is_empty() {
         return Vec::new();
@@ -211,7 +288,23 @@ pub(super) fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure).after_secs(15)]
 }
 
-pub(super) fn check_status_fresh(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const STATUS_FRESH: Check = Check {
+    name: "status-fresh",
+    what: "every live node has written its status lately",
+    source: "rows of kv_store_status are never deleted (observed)",
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Warns,
+    subject: Some(Subject::Health),
+    run: check_status_fresh,
+    ..Check::DEFAULT
+};
+
+fn check_status_fresh(cx: &Context<'_>) -> Vec<Problem> {
     let stale = stale_status(cx.obs, cx.policy.max_status_age);
     if stale.is_empty() {
         return Vec::new();
@@ -229,8 +322,18 @@ pub(super) fn check_status_fresh(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
+pub(super) const PURGATORY: Check = Check {
+    name: "purgatory",
+    what: "the allocator finds a place for every replica",
+    source: "gauge queue.replicate.purgatory",
+    severities: Severities::for_changes(Severity::Warn),
+    repair: InRepair::Skipped,
+    run: check_purgatory,
+    ..Check::DEFAULT
+};
+
 /// Reports stores with replicas in KWDB's "purgatory", where those wait for which it has found no store.
-pub(super) fn check_purgatory(cx: &Context<'_>) -> Vec<Problem> {
+fn check_purgatory(cx: &Context<'_>) -> Vec<Problem> {
     live_nodes(cx.obs)
         .flat_map(|n| n.stores.values().map(move |s| (n, s)))
         .filter_map(|(node, store)| match store.status.replicate_purgatory {

@@ -2,8 +2,8 @@
 
 use jiff::SignedDuration;
 
-use super::Problem;
-use crate::assess::Context;
+use super::{Check, Input, Problem, Severities};
+use crate::assess::{Context, Severity};
 use crate::fact::Fact;
 use crate::policy::{RATE_SETTINGS, REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET, is_default};
 use crate::words::size;
@@ -14,7 +14,16 @@ const FULL_RANGE: u64 = 512 << 20;
 /// (`permittedRangeScanSlowdown`, queue.go).
 const SLOWDOWN: u64 = 10;
 
-pub(super) fn check_repair_not_slowed(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const RATE_LOWERED: Check = Check {
+    name: "rate-lowered",
+    what: "the rate of copies is not lowered for a repair",
+    source: "a repair never waits",
+    severities: Severities::for_removals(Severity::Warn),
+    run: check_repair_not_slowed,
+    ..Check::DEFAULT
+};
+
+fn check_repair_not_slowed(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rate) = cx.request.options.rate else { return Vec::new() };
     let current = cx.obs.rate(RECOVERY_RATE).max(cx.obs.rate(REBALANCE_RATE));
     if !cx.is_repair() || rate.bytes_per_second() >= current {
@@ -42,7 +51,17 @@ fn list_settings(values: &[(&str, &str)]) -> String {
     values.iter().map(|(name, value)| format!("{name} = {value}")).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn report_values_to_restore(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const RATE_RESTORED: Check = Check {
+    name: "rate-restored",
+    what: "with `--rate`: the values that are restored at the end",
+    source: "the current settings",
+    severities: Severities::for_changes(Severity::Info),
+    inputs: &[Input::Cluster, Input::Queries],
+    run: report_values_to_restore,
+    ..Check::DEFAULT
+};
+
+fn report_values_to_restore(cx: &Context<'_>) -> Vec<Problem> {
     let values = restored_values(cx);
     if values.is_empty() {
         return Vec::new();
@@ -50,9 +69,19 @@ pub(super) fn report_values_to_restore(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(format!("the operation restores {} at its end", list_settings(&values)))]
 }
 
+pub(super) const RATE_NOT_DEFAULT: Check = Check {
+    name: "rate-not-default",
+    what: "with `--rate`: those values are KWDB's defaults",
+    source: "an operation on another machine may have raised them",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Queries],
+    run: warn_not_default,
+    ..Check::DEFAULT
+};
+
 /// Warns if the request sets a rate, and KWDB's settings for it already differ from their defaults. The
 /// operation restores the values that it finds, even if another operation has set them only for a while.
-pub(super) fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
     let mut values = restored_values(cx);
     values.retain(|(name, value)| !is_default(name, value, cx.obs.version().known().copied()));
     if values.is_empty() {

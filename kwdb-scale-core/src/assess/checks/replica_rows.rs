@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{Problem, balances_series, truncated_list};
-use crate::assess::{Change, Context, Remedy};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When, balances_series, truncated_list};
+use crate::assess::{Change, Context, Remedy, Severity};
 use crate::comparison::{
-    CRASH_CHECK, Comparison, Effort, FailedCount, NoRewrite, ShortReplica, describe_failures, describe_loss,
-    describe_suspicion, list_tables, may_cache_ranges, name_tables, rule_that_keeps_duplicates,
-    series_ranges,
+    self, CRASH_CHECK, Comparison, Effort, FailedCount, NoRewrite, ShortReplica, describe_failures,
+    describe_loss, describe_suspicion, list_tables, may_cache_ranges, name_tables,
+    rule_that_keeps_duplicates, series_ranges,
 };
 use crate::fact::Fact;
 use crate::health::range_health;
@@ -35,7 +35,18 @@ pub(crate) fn copies_series(obs: &Observation, change: &Change) -> bool {
     series_ranges(obs).any(|range| !change.add.is_empty() || leaving.iter().any(|node| node.holds(range)))
 }
 
-pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const ROWS_COMPARED: Check = Check {
+    name: comparison::EXTENT_CHECK,
+    what: "in how many time-series ranges the rows were compared",
+    source: "each count scans the meta ranges (server/admin.go)",
+    severities: Severities::for_changes(Severity::Info),
+    inputs: &[Input::Cluster, Input::Rows],
+    when: &[When::Plan],
+    run: note_extent,
+    ..Check::DEFAULT
+};
+
+fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison() else { return Vec::new() };
 
     let mut text = rows.to_string();
@@ -60,8 +71,19 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(text).lasting(time)]
 }
 
+pub(super) const ROWS_ALL_COMPARED: Check = Check {
+    name: comparison::ALL_COMPARED_CHECK,
+    what: "the plan of a repair has compared every time-series range; otherwise `safe-to-wipe` does that",
+    source: "the disks of a lost node may have rows that its survivors lack",
+    severities: Severities::for_removals(Severity::Info),
+    inputs: &[Input::Rows],
+    when: &[When::Plan],
+    run: note_whole_comparison,
+    ..Check::DEFAULT
+};
+
 /// Records that `safe-to-wipe` need not compare the rows after this repair.
-pub(super) fn note_whole_comparison(cx: &Context<'_>) -> Vec<Problem> {
+fn note_whole_comparison(cx: &Context<'_>) -> Vec<Problem> {
     let has_counted_survivors =
         |rows: &Comparison| rows.absent.iter().all(|node| cx.change.remove.contains(node));
     if !cx.is_repair()
@@ -72,8 +94,21 @@ pub(super) fn note_whole_comparison(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new("no time-series range was left out, so safe-to-wipe will not count the rows again")]
 }
 
+pub(super) const REPLICA_ROWS: Check = Check {
+    name: comparison::CHECK,
+    what: "no time-series replica lacks rows; only a warning if the change is the cure, or in a take-over",
+    source: "time-series files are not synced (ts_io.cpp), and the lease holder sends each copy \
+             (replica_command.go)",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Rows],
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_short_replicas,
+    ..Check::DEFAULT
+};
+
 /// Reports time-series replicas that lack rows, because the change could copy them over complete ones.
-pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
+fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison().filter(|rows| !rows.short.is_empty()) else { return Vec::new() };
     let problem = Problem::new(describe_loss(&rows.short))
         .evidence(truncated_list(&rows.short, cx.policy.list_ranges))
@@ -116,8 +151,20 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.cure(cure).remedies(remedies).warn_if(is_cure || cx.takes_over())]
 }
 
+pub(super) const REPLICA_ROWS_UNSETTLED: Check = Check {
+    name: comparison::UNSETTLED_CHECK,
+    what: "every difference between counts of rows was confirmed or refuted; only a warning in a take-over",
+    source: "unknown is never a pass",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Rows],
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_open_suspicions,
+    ..Check::DEFAULT
+};
+
 /// Reports the nodes that may lack rows, unless they are known to in another range.
-pub(super) fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
+fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison() else { return Vec::new() };
     let short_nodes = rows.short_nodes();
     let mut suspected = rows.suspected.clone();
@@ -134,8 +181,21 @@ pub(super) fn find_open_suspicions(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.warn_if(cx.takes_over())]
 }
 
+pub(super) const COUNT_FAILED: Check = Check {
+    name: comparison::FAILURE_CHECK,
+    what: "in a comparison of all ranges, the rows of each could be counted; `--accept replica-rows` compares \
+           only a sample",
+    source: "unknown is never a pass, and an old table takes long to count (ts_iterator_v2_impl.cpp)",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Warns,
+    inputs: &[Input::Rows],
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_failed_counts,
+    ..Check::DEFAULT
+};
+
 /// Reports the ranges that must be compared, and whose count fails.
-pub(super) fn find_failed_counts(cx: &Context<'_>) -> Vec<Problem> {
+fn find_failed_counts(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison().filter(|rows| !rows.failed.is_empty()) else { return Vec::new() };
 
     let cure = advise_longer_counts(&rows.failed);
@@ -151,7 +211,19 @@ pub(crate) fn advise_longer_counts(failed: &[FailedCount]) -> String {
     )
 }
 
-pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const COUNT_CRASHED: Check = Check {
+    name: comparison::CRASH_CHECK,
+    what: "no member went down while its rows were counted",
+    source: "damaged time-series files crash a node at each count, and a copy runs one (ts_engine.cpp)",
+    severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
+    repair: InRepair::Refuses(Cause::Harm),
+    inputs: &[Input::Rows],
+    when: &[When::Plan, When::Start, When::Status],
+    run: find_crashes,
+    ..Check::DEFAULT
+};
+
+fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
     let crashes = cx.comparison().into_iter().flat_map(|rows| &rows.crashes);
     let mut problems = Vec::from_iter(crashes.map(|crash| Problem::new(crash.describe()).cure(crash.cure())));
 
@@ -163,8 +235,30 @@ pub(super) fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
+pub(super) const FOLLOWER_READS_CHECK: Check = Check {
+    name: "follower-reads",
+    what: "in `status`: the setting with which rows are rewritten is not left on",
+    source: "kv.kvserver.qps_ts_follower_read_threshold (distsql_physical_planner.go)",
+    severities: Severities::for_all(Severity::Warn),
+    when: &[When::Status],
+    run: find_follower_reads,
+    ..Check::DEFAULT
+};
+
+pub(super) const RANDOM_REPLICAS: Check = Check {
+    name: "random-replicas",
+    what: "before a change: that setting is not left on, because a query could then read a new replica that is still \
+           empty",
+    source: "a scan chooses among all replicas, learners included (distsql_physical_planner.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Warns,
+    when: &[When::Plan, When::Start, When::Mark, When::Copy],
+    run: find_follower_reads,
+    ..Check::DEFAULT
+};
+
 /// Finds the setting of a rewrite left on. That refuses only a change that makes new replicas.
-pub(super) fn find_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
+fn find_follower_reads(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(Some(threshold)) = cx.obs.setting(FOLLOWER_READS) else { return Vec::new() };
     if is_default(FOLLOWER_READS, threshold, None) {
         return Vec::new();

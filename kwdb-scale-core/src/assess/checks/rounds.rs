@@ -1,19 +1,30 @@
 //! Reports on the batches and rounds of a change as a whole.
 
-use super::Problem;
 use super::authority::creates_certificates;
 use super::holders::model_of;
+use super::{Check, InRepair, Input, Problem, Severities};
 use crate::assess::batches::exceeded_limit;
-use crate::assess::{AT_ONCE_CHECK, Context, Member, Round, rounds};
+use crate::assess::{AT_ONCE_CHECK, Context, Member, Round, Severity, rounds};
 use crate::host_facts::HostFacts;
 use crate::topology::HostName;
+
+pub(super) const NODES_AT_ONCE: Check = Check {
+    name: AT_ONCE_CHECK,
+    what: "fewer nodes join or leave together than a time-series range has replicas. A new plan makes \
+           [batches](placement.md#batches) for that; only a warning in a take-over",
+    source: "a copy can arrive short, and only an older replica shows that (observed on V3.2.1)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Skipped,
+    run: check_nodes_at_once,
+    ..Check::DEFAULT
+};
 
 /// Finds a change that can replace every counted replica of a time-series range between two comparisons. If its batches
 /// prevent that, says why it has them.
 ///
 /// Only marks count, unless the risk is accepted: the executor can compare between any two joins, but cannot split a
 /// mark.
-pub(super) fn check_nodes_at_once(cx: &Context<'_>) -> Vec<Problem> {
+fn check_nodes_at_once(cx: &Context<'_>) -> Vec<Problem> {
     let Some(limit) = exceeded_limit(cx.obs, cx.change) else { return Vec::new() };
 
     let leaving = cx.request.at_a_time(cx.change.remove.len());
@@ -41,7 +52,17 @@ pub(super) fn check_nodes_at_once(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("make a new plan, which has smaller batches")]
 }
 
-pub(super) fn list_rounds(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const ROUNDS: Check = Check {
+    name: "rounds",
+    what: "in a replacement that goes one by one: the hosts and the nodes of each round",
+    source: "a round can last for days",
+    severities: Severities { replace: Some(Severity::Info), ..Severities::NONE },
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: list_rounds,
+    ..Check::DEFAULT
+};
+
+fn list_rounds(cx: &Context<'_>) -> Vec<Problem> {
     let rounds = rounds(cx.request, cx.change);
     if !cx.request.operation.is_one_by_one() || rounds.len() < 2 {
         return Vec::new();
@@ -67,7 +88,17 @@ fn describe(cx: &Context<'_>, round: &Round) -> String {
     Vec::from_iter(events).join("; ")
 }
 
-pub(super) fn find_hosts_needed_later(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_NEEDED_LATER: Check = Check {
+    name: "host-needed-later",
+    what: "with `--one-by-one`: no later round needs the host of a node that has left",
+    source: "certificates are issued on `ca_host`, and an installation is copied from its model",
+    severities: Severities { replace: Some(Severity::Warn), ..Severities::NONE },
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_hosts_needed_later,
+    ..Check::DEFAULT
+};
+
+fn find_hosts_needed_later(cx: &Context<'_>) -> Vec<Problem> {
     let rounds = rounds(cx.request, cx.change);
 
     let mut found = Vec::new();

@@ -1,8 +1,8 @@
 //! Checks on hosts where KWDB's `deploy.sh` adds and decommissions nodes.
 
 use super::subjects::{marks_on_hosts, reinspect_cure};
-use super::{Problem, authority};
-use crate::assess::{Choice, Context};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, authority};
+use crate::assess::{Choice, Context, Severity};
 use crate::certificate::brief;
 use crate::fact::Fact;
 use crate::host_facts::ScriptFacts;
@@ -42,7 +42,19 @@ fn facts_or_report<'a>(
     }
 }
 
-pub(super) fn check_can_join(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const SCRIPT_JOIN: Check = Check {
+    name: "script-join",
+    what: "`deploy.sh` can add the node: its installation fits, and the archive of the cluster's CA is \
+           there or will be",
+    source: "deploy.sh, kaiwudb_install.sh (V2.0.4 to V3.2.1)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_can_join,
+    ..Check::DEFAULT
+};
+
+fn check_can_join(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(script) = facts_or_report(cx, host, &mut found) else { continue };
@@ -132,7 +144,18 @@ pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Option<String>
 const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without install_dir and the other \
                          keys of deploy.sh, and with owner = \"systemd\"";
 
-pub(super) fn check_can_mark(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const SCRIPT_MARK: Check = Check {
+    name: "script-mark",
+    what: "`deploy.sh` can decommission the leaving node, and no other node with it",
+    source: "deploy.sh decommission marks every node of the host's address",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_can_mark,
+    ..Check::DEFAULT
+};
+
+fn check_can_mark(cx: &Context<'_>) -> Vec<Problem> {
     if !marks_on_hosts(cx) {
         return Vec::new();
     }

@@ -1,8 +1,8 @@
 //! Checks on what can go wrong while time-series ranges move.
 
 use super::replica_rows::causes_copies;
-use super::{Problem, balances_series};
-use crate::assess::Context;
+use super::{Check, InRepair, Input, Problem, Severities, balances_series};
+use crate::assess::{Context, Severity};
 use crate::comparison::rule_that_keeps_duplicates;
 use crate::fact::Fact;
 use crate::observation::Node;
@@ -11,9 +11,19 @@ use crate::rows::StoreRow;
 use crate::version::Capabilities;
 use crate::words::SERIES_SPACE_RETURNS;
 
+pub(super) const TS_DUPLICATES: Check = Check {
+    name: "ts-duplicates",
+    what: "`ts.dedup.rule` does not keep duplicates",
+    source: "a move beside a writer doubles rows (replica_raftstorage.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Warns,
+    run: check_moves_double_no_rows,
+    ..Check::DEFAULT
+};
+
 /// Finds a cluster that is set to keep duplicate time-series rows. A row that is written while its range is
 /// copied reaches the new replica twice: with the copy, and from the Raft log (replica_raftstorage.go).
-pub(super) fn check_moves_double_no_rows(cx: &Context<'_>) -> Vec<Problem> {
+fn check_moves_double_no_rows(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rule) = rule_that_keeps_duplicates(cx.obs) else { return Vec::new() };
     if !cx.moves_series() {
         return Vec::new();
@@ -28,7 +38,16 @@ pub(super) fn check_moves_double_no_rows(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure).warn_if(!causes_copies(cx))]
 }
 
-pub(super) fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const TS_RELEASE: Check = Check {
+    name: "ts-release",
+    what: "a cluster with time-series data runs V3.2.0 or newer",
+    source: "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)",
+    severities: Severities::for_changes(Severity::Warn),
+    run: warn_old_release,
+    ..Check::DEFAULT
+};
+
+fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(release) = cx.obs.version() else { return Vec::new() };
     if Capabilities::of(Some(release)).reliable_series_moves || !cx.moves_series() {
         return Vec::new();
@@ -41,7 +60,16 @@ pub(super) fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("upgrade to V3.2.0 or newer; replace a dead node before that")]
 }
 
-pub(super) fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const TS_DROPPED: Check = Check {
+    name: "ts-dropped",
+    what: "no range of a [dropped time-series database](placement.md#dropped-databases) has to move",
+    source: "observed on V3.2.1",
+    severities: Severities::for_removals(Severity::Warn),
+    run: warn_dropped_database,
+    ..Check::DEFAULT
+};
+
+fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
     let dropped = cx.obs.ranges.known().into_iter().flatten().filter(|range| range.is_dropped_series());
     let count = dropped.filter(|range| cx.leaving.iter().any(|node| node.holds(range))).count();
     if count == 0 {
@@ -57,8 +85,19 @@ pub(super) fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure)]
 }
 
+pub(super) const TS_SPACE: Check = Check {
+    name: "ts-space",
+    what: "the [disk space](placement.md#disk-space) of time-series ranges that move to a new node \
+           returns only after days; said if data fills half of a disk",
+    source: "observed on V3.2.1",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: warn_scale_out_frees_no_space,
+    ..Check::DEFAULT
+};
+
 /// Warns that a scale-out frees no disk space on the members at first, if one of them may need that.
-pub(super) fn warn_scale_out_frees_no_space(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_scale_out_frees_no_space(cx: &Context<'_>) -> Vec<Problem> {
     let grows = cx.change.add.len() > cx.change.remove.len();
     if !grows || !cx.moves_series() || !balances_series(cx.obs, cx.request) {
         return Vec::new();

@@ -1,14 +1,14 @@
 //! Checks on the free space for time-series data. KWDB does not stop a disk from filling up if it holds only
 //! such data.
 
-use super::Problem;
 use super::capacity::{
     PROJECTED_PERMILLE, REBALANCE_LIMIT, percent, store_load, stored_bytes, unreplaced_bytes,
 };
 use super::stores::OldDataOf;
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
 use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Inflow, Load, series_replicas};
-use crate::assess::{Context, Member, Retry, SeriesDisk};
+use crate::assess::{Context, Member, Retry, SeriesDisk, Severity};
 use crate::observation::Node;
 use crate::policy::{MIN_MEMBERS, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::Redistribution;
@@ -129,10 +129,23 @@ fn receiving_disk(cx: &Context<'_>, node: &Node) -> Option<ReceivingDisk> {
     })
 }
 
+pub(super) const TS_DISK_FULL: Check = Check {
+    name: "ts-disk-full",
+    what: "the time-series disks of remaining members and new hosts have room for their share; with \
+           `replace --gone`, those of the members only warn unless `ts_store_dead_rebalance` is off",
+    source: "KWDB guards no such disk outside a store (storage/mvcc.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Harm),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round, When::Mark],
+    run: check_data_fits,
+    ..Check::DEFAULT
+};
+
 /// Checks that the time-series disks have room for the data that moves. A node shuts down if its separate
 /// time-series disk fills up. If the disk is a store's, KWDB stops using it and the decommission hangs
 /// instead.
-pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
+fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = if cx.leaving.is_empty() { Vec::new() } else { check_members_have_room(cx) };
     found.extend(cx.change.add.iter().filter_map(|host| check_new_host_room(cx, host)));
     found
@@ -195,9 +208,20 @@ fn check_member_room(
     Some(problem.cure(cure).retry(retry).warn_if(only_warns))
 }
 
+pub(super) const TS_DISK_SLOWS: Check = Check {
+    name: "ts-disk-slows",
+    what: "members whose time-series disk is so full that such ranges are [left to \
+           KWDB](placement.md#time-series-ranges)",
+    source: "the allocator, not the request, chooses the receiver",
+    severities: Severities::for_changes(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_full_receivers,
+    ..Check::DEFAULT
+};
+
 /// Finds members whose time-series disk is over the limit already, and that lack a replica of some
 /// time-series range, so that they could receive one.
-pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
+fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
     let ranges = cx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
     let series_ranges = ranges.iter().filter(|range| Data::of_range(range) == Data::Series).count() as u64;
 
@@ -283,7 +307,17 @@ fn balances_series(cx: &Context<'_>) -> bool {
     cx.moves_series() && !is_off
 }
 
-pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const TS_DISK_UNKNOWN: Check = Check {
+    name: "ts-disk-unknown",
+    what: "how full the disks for time-series data are is known",
+    source: "unknown is never zero",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_unknown_usage,
+    ..Check::DEFAULT
+};
+
+fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let disks = cx.disks();
     let mut found = Vec::new();
 

@@ -1,10 +1,10 @@
 //! Checks that a new node survives a logout and a reboot, and that the members can find each other
 //! afterwards.
 
-use super::Problem;
 use super::authority::creates_certificates;
 use super::subjects::{Joining, is_installed_by, joining_machines};
-use crate::assess::{Context, Retry};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit, same_path};
 use crate::logout::Logout;
@@ -43,9 +43,19 @@ pub(crate) fn enables_unit(hosts: &HostMap<'_>, host: &HostName) -> bool {
         && member_units(hosts).any(|(_, unit)| is_enabled(unit))
 }
 
+pub(super) const HOST_UNIT_DISABLED: Check = Check {
+    name: "host-unit-disabled",
+    what: "the cluster survives a reboot: a member's unit is enabled, and so a new one will be",
+    source: "KWDB's installer enables no unit",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_disabled_units,
+    ..Check::DEFAULT
+};
+
 /// Warns if no member's unit starts at boot. If the members have no units, warns of the disabled units of new
 /// nodes instead.
-pub(super) fn find_disabled_units(cx: &Context<'_>) -> Vec<Problem> {
+fn find_disabled_units(cx: &Context<'_>) -> Vec<Problem> {
     let members: Vec<(&HostName, &Unit)> = member_units(&cx.hosts).collect();
     // If one member's unit is enabled, the plan enables those of the new nodes.
     if members.iter().any(|(_, unit)| is_enabled(unit)) {
@@ -79,7 +89,19 @@ pub(super) fn find_disabled_units(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-pub(super) fn check_has_service_manager(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_OWNER: Check = Check {
+    name: "host-owner",
+    what: "if units run the members, a new host has an `owner`; only a warning with `owner = \"quit\"`",
+    source: "a node without a unit does not survive a reboot",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts, Input::Configuration],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_has_service_manager,
+    ..Check::DEFAULT
+};
+
+fn check_has_service_manager(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     let Some((member, _)) = member_units(&cx.hosts).next() else { return Vec::new() };
 
@@ -110,7 +132,19 @@ fn hosts_started_by_login<'a>(cx: &Context<'a>) -> impl Iterator<Item = Joining<
     joining_machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside)
 }
 
-pub(super) fn check_survives_logout(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_LOGOUT: Check = Check {
+    name: "host-logout",
+    what: "a node that no service manager starts outlives the login",
+    source: "KillUserProcesses (logind.conf)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_survives_logout,
+    ..Check::DEFAULT
+};
+
+fn check_survives_logout(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for Joining { host, facts, machine } in hosts_started_by_login(cx) {
         if facts.setup.logout == Logout::Killed {
@@ -135,9 +169,22 @@ pub(super) fn mounts_segments(obs: &Observation) -> bool {
     obs.version().known().is_some_and(|version| *version < Version::new(3, 0, 0))
 }
 
+pub(super) const HOST_SUDO: Check = Check {
+    name: "host-sudo",
+    what: "before V3.0.0: the login that starts a node can use sudo without a password; only a warning \
+           without time-series data",
+    source: "mount (kwdbts2/mmap/src/utils/compress_utils.cpp, V2.2)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::DataLoss),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_may_mount,
+    ..Check::DEFAULT
+};
+
 /// Before V3.0.0, checks that the login user can run `sudo mount`. A node that no service manager starts runs
 /// as that user.
-pub(super) fn check_may_mount(cx: &Context<'_>) -> Vec<Problem> {
+fn check_may_mount(cx: &Context<'_>) -> Vec<Problem> {
     if !mounts_segments(cx.obs) {
         return Vec::new();
     }
@@ -162,8 +209,18 @@ pub(super) fn check_may_mount(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const HOST_ROOT: Check = Check {
+    name: "host-root",
+    what: "the commands of a new host have the rights that its unit and its new certificates need",
+    source: "KWDB's installer gives both to other users",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_lack_of_root,
+    ..Check::DEFAULT
+};
+
 /// Finds new hosts whose unit or certificates need root, while their commands run as another user.
-pub(super) fn find_lack_of_root(cx: &Context<'_>) -> Vec<Problem> {
+fn find_lack_of_root(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for Joining { host, facts, machine, .. } in joining_machines(cx) {
         let Some(user) = machine.user.known().filter(|user| *user != "root") else { continue };
@@ -190,9 +247,21 @@ pub(super) fn find_lack_of_root(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const HOST_STORE_OWNER: Check = Check {
+    name: "host-store-owner",
+    what: "a node does not run as root on a store that another user owns",
+    source: "its unit could not start it afterwards (observed)",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_store_owner,
+    ..Check::DEFAULT
+};
+
 /// Finds new nodes that would run as root on a store that another user owns. That user could not use the
 /// files afterwards.
-pub(super) fn check_store_owner(cx: &Context<'_>) -> Vec<Problem> {
+fn check_store_owner(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in hosts_started_by_login(cx) {
         if new.machine.user.known().is_none_or(|user| user != "root") {
@@ -219,8 +288,20 @@ pub(super) fn check_store_owner(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const HOST_UNIT_BROKEN: Check = Check {
+    name: "host-unit-broken",
+    what: "the unit of a new host has the program that sets `vm.max_map_count`",
+    source: "create_service (kaiwudb_install.sh) on Debian",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: find_broken_units,
+    ..Check::DEFAULT
+};
+
 /// Finds units of new nodes in which the installer has left `sysctl` out of the command `sudo sysctl`.
-pub(super) fn find_broken_units(cx: &Context<'_>) -> Vec<Problem> {
+fn find_broken_units(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for Joining { host, facts, machine } in joining_machines(cx) {
         if facts.by_service && facts.setup.lacks_sysctl {

@@ -1,7 +1,7 @@
 //! Checks on jobs and on the cluster settings of time-series data.
 
-use super::{Problem, known_or, truncated_list};
-use crate::assess::{Context, Remedy, Retry, lowers_dead_time};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, Subject, When, known_or, truncated_list};
+use crate::assess::{Context, Remedy, Retry, Severity, lowers_dead_time};
 use crate::fact::Fact;
 use crate::observation::{Means, Observation};
 use crate::policy::{
@@ -14,7 +14,24 @@ use crate::version::Capabilities;
 
 const JOBS_IN_MESSAGE: u32 = 3;
 
-pub(super) fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const JOBS: Check = Check {
+    name: "jobs",
+    what: "no schema change, import, export, backup or restore is running. An export \
+           counts unless every node reports that its statement has ended",
+    source: "KWDB upgrade page (SHOW JOBS)",
+    severities: Severities {
+        scale_out: Some(Severity::Warn),
+        scale_in: Some(Severity::Refuse),
+        replace: Some(Severity::Refuse),
+        ..Severities::NONE
+    },
+    repair: InRepair::Warns,
+    subject: Some(Subject::Health),
+    run: find_unfinished_jobs,
+    ..Check::DEFAULT
+};
+
+fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.jobs, "which jobs run", |rows| {
         let running: Vec<String> = rows.iter().filter(|job| job.hinders()).map(describe_job).collect();
         if running.is_empty() {
@@ -47,7 +64,16 @@ fn describe_job(job: &JobRow) -> String {
     format!("{} {} ({}): {short}", job.job_type, job.job_id, job.status)
 }
 
-pub(super) fn check_known(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const SETTINGS_KNOWN: Check = Check {
+    name: "settings-known",
+    what: "the cluster settings could be read",
+    source: "unknown is never a pass",
+    severities: Severities::for_changes(Severity::Warn),
+    run: check_known,
+    ..Check::DEFAULT
+};
+
+fn check_known(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.settings, "the list of cluster settings", |_| Vec::new())
 }
 
@@ -78,9 +104,19 @@ fn setting_value<'a>(observation: &'a Observation, name: &str) -> Result<Option<
     }
 }
 
+pub(super) const SETTINGS_WRITABLE: Check = Check {
+    name: "settings-writable",
+    what: "the cluster is not read-only if the plan changes a setting",
+    source: "checkPlanNodeType (sql/conn_executor_exec.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    run: check_cluster_not_read_only,
+    ..Check::DEFAULT
+};
+
 /// Refuses a plan that changes a setting of a read-only cluster. Such a cluster still moves replicas, but
 /// rejects changes to its settings.
-pub(super) fn check_cluster_not_read_only(cx: &Context<'_>) -> Vec<Problem> {
+fn check_cluster_not_read_only(cx: &Context<'_>) -> Vec<Problem> {
     if cx.obs.setting(READ_ONLY) != Fact::Known(Some("true")) {
         return Vec::new();
     }
@@ -102,9 +138,18 @@ pub(super) fn check_cluster_not_read_only(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
+pub(super) const DEAD_TIME_FIXED: Check = Check {
+    name: "dead-time-fixed",
+    what: "the cluster is not read-only if a repair has to lower `server.time_until_store_dead`",
+    source: "checkPlanNodeType (sql/conn_executor_exec.go)",
+    severities: Severities::for_removals(Severity::Warn),
+    run: warn_dead_time_is_fixed,
+    ..Check::DEFAULT
+};
+
 /// Warns that a repair has to wait, because it cannot lower `server.time_until_store_dead` in a read-only
 /// cluster.
-pub(super) fn warn_dead_time_is_fixed(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_dead_time_is_fixed(cx: &Context<'_>) -> Vec<Problem> {
     let is_read_only = cx.obs.setting(READ_ONLY) == Fact::Known(Some("true"));
     if !is_read_only || !cx.is_repair() || !lowers_dead_time(cx.obs, cx.change) {
         return Vec::new();
@@ -117,9 +162,18 @@ pub(super) fn warn_dead_time_is_fixed(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))]
 }
 
+pub(super) const DEAD_TIME_LOW: Check = Check {
+    name: "dead-time-low",
+    what: "`server.time_until_store_dead` does not have the value that a repair sets",
+    source: "its journal may be lost, or on another machine",
+    severities: Severities::for_changes(Severity::Warn),
+    run: warn_dead_time_is_low,
+    ..Check::DEFAULT
+};
+
 /// Warns if `server.time_until_store_dead` has the low value that a repair sets. It stays so if the repair's
 /// journal is lost.
-pub(super) fn warn_dead_time_is_low(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_dead_time_is_low(cx: &Context<'_>) -> Vec<Problem> {
     if cx.obs.setting(TIME_UNTIL_DEAD) != Fact::Known(Some(LOW_TIME_UNTIL_DEAD_TEXT)) {
         return Vec::new();
     }
@@ -143,7 +197,18 @@ fn paused_settings(cx: &Context<'_>) -> Vec<(&'static str, &'static str)> {
     if found.iter().any(|(name, _)| *name == REBALANCE_THRESHOLD) { found } else { Vec::new() }
 }
 
-pub(super) fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const BALANCING_OFF_CHECK: Check = Check {
+    name: "balancing-off",
+    what: "the settings do not have the values of a [pause](../busy-clusters.md#pause)",
+    source: "its journal may be lost, or on another machine",
+    severities: Severities::for_all(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Journals],
+    when: &[When::Plan, When::Start, When::Status],
+    run: check_balancing_not_paused,
+    ..Check::DEFAULT
+};
+
+fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
     let found = paused_settings(cx);
     if found.is_empty() {
         return Vec::new();
@@ -164,8 +229,18 @@ pub(super) fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.evidence([evidence]).cure(cure)]
 }
 
+pub(super) const TS_REBALANCE_OFF: Check = Check {
+    name: "ts-rebalance-off",
+    what: "time-series ranges may move to the new node",
+    source: "kv.allocator.ts_consider_rebalance.enabled",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Journals, Input::Rows],
+    run: check_ts_rebalance,
+    ..Check::DEFAULT
+};
+
 /// Warns if a setting or the request keeps time-series ranges from being balanced onto new nodes.
-pub(super) fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
+fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     // Balancing would spread the loss of a short replica, so do not advise it.
     let has_short_replica = cx.comparison().is_some_and(|rows| rows.differing().next().is_some());
     if cx.single_replica() || !paused_settings(cx).is_empty() || has_short_replica {
@@ -209,9 +284,19 @@ pub(crate) fn balances_series(observation: &Observation, request: &Request) -> b
         && setting_value(observation, TS_REBALANCE) != Ok(Some("false"))
 }
 
+pub(super) const TS_PACE: Check = Check {
+    name: "ts-pace",
+    what: "before V3.2.0: the [pace](placement.md#time-series-ranges) leaves the new node its share \
+           of time-series ranges",
+    source: "KWDB stops balancing when the numbers of ranges are even",
+    severities: Severities::for_joins(Severity::Warn),
+    run: warn_pace_skips_series_on_old_release,
+    ..Check::DEFAULT
+};
+
 /// Warns that before KWDB V3.2.0 the full pace speeds up only relational ranges, because those releases do
 /// not move time-series ranges reliably.
-pub(super) fn warn_pace_skips_series_on_old_release(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_pace_skips_series_on_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let Options { pace, await_balance, .. } = cx.request.options;
     // Moves can be hurried only through the admin RPC.
     let is_hurried =
@@ -227,7 +312,16 @@ pub(super) fn warn_pace_skips_series_on_old_release(cx: &Context<'_>) -> Vec<Pro
     vec![Problem::new(message).cure("use the default pace if time-series data is what needs to be spread")]
 }
 
-pub(super) fn check_ts_dead_rebalance(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const TS_DEAD_REBALANCE_OFF: Check = Check {
+    name: "ts-dead-rebalance-off",
+    what: "time-series ranges on dead nodes are repaired",
+    source: "kv.allocator.ts_store_dead_rebalance.enabled",
+    severities: Severities::for_changes(Severity::Info),
+    run: check_ts_dead_rebalance,
+    ..Check::DEFAULT
+};
+
+fn check_ts_dead_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !is_off(cx, TS_DEAD_REBALANCE) {
         return Vec::new();
     }

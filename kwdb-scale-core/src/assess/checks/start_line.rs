@@ -1,18 +1,29 @@
 //! Warns of what the start command in a unit or container may do. The check `process-owner` refuses what is
 //! certain.
 
-use super::Problem;
 use super::owner::accepted_start_line;
 use super::service::{advised_join_flag, join_cure, join_flag, locate_join_list, running_unit};
 use super::subjects::{Joining, comma_separated, joining_machines};
-use crate::assess::Context;
+use super::{Check, Input, Problem, Severities, When};
+use crate::assess::{Context, Severity};
 use crate::host_facts::Owner;
 use crate::observation::Node;
 use crate::topology::{Address, HostName, NodeClass, with_port};
 
+pub(super) const HOST_JOIN: Check = Check {
+    name: "host-join",
+    what: "the `--join` of a new node's unit or container names a member, and no removed node before it",
+    source: "a node joins whichever cluster answers there (observed)",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round],
+    run: find_unknown_joins,
+    ..Check::DEFAULT
+};
+
 /// Finds new nodes whose unit or container names no member in its `--join`. The check does not connect to
 /// those addresses to identify them, because that could send credentials to another cluster.
-pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
+fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
     let members = Vec::from_iter(cx.obs.of_class(NodeClass::Member));
 
     let mut found = Vec::new();
@@ -81,9 +92,19 @@ fn leads_to(cx: &Context<'_>, address: &Address, node: &Node) -> bool {
     }
 }
 
+pub(super) const HOST_START_UNKNOWN: Check = Check {
+    name: "host-start-unknown",
+    what: "the address and the release that a new node's unit or container would start are known",
+    source: "a variable or a wrapper can hide them",
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: find_unknown_starts,
+    ..Check::DEFAULT
+};
+
 /// Finds units and containers of new nodes whose start command does not show the advertised address or the
 /// release.
-pub(super) fn find_unknown_starts(cx: &Context<'_>) -> Vec<Problem> {
+fn find_unknown_starts(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
         let Some(line) = accepted_start_line(cx, new.facts) else { continue };
@@ -126,8 +147,18 @@ fn locate_stale_join_list(cx: &Context<'_>, host: &HostName, after: &[&Address])
     (!others.is_empty() && others.iter().all(has_left)).then(|| locate_join_list(facts))
 }
 
+pub(super) const JOIN_LISTS: Check = Check {
+    name: "join-lists",
+    what: "the `--join` of every remaining unit still names a member",
+    source: "the installer names only its own node",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_join_lists,
+    ..Check::DEFAULT
+};
+
 /// Finds members and new hosts whose `--join` names only nodes that leave or have left.
-pub(super) fn check_join_lists(cx: &Context<'_>) -> Vec<Problem> {
+fn check_join_lists(cx: &Context<'_>) -> Vec<Problem> {
     let new = cx.change.add.iter().filter_map(|host| Some(&cx.request.inventory.hosts.get(host)?.address));
     let addresses_after: Vec<&Address> =
         cx.staying.iter().filter_map(|node| node.address.known()).chain(new).collect();

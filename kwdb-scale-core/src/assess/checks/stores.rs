@@ -2,26 +2,38 @@
 
 use std::path::Path;
 
-use super::Problem;
 use super::clones::ClonedHost;
 use super::subjects::{comma_separated, joining, own_first_store};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, When};
 use crate::assess::disks::node_of;
 use crate::assess::safety::{
     ASK_OTHER_CLUSTER, Answer, IN_USE_CURE, KEEP_EXPORTS, KEEP_LAST_COPY, exports_message, last_copies,
     safe_to_move, taken_hosts,
 };
-use crate::assess::{Choice, Context, Finding, Retry};
+use crate::assess::{Choice, Context, Finding, Retry, Severity};
 use crate::comparison::{Comparison, Effort};
 use crate::fact::Fact;
 use crate::host_facts::{
     DirectoryUse, FileSystem, HostFacts, Owner, START_MODE, StoreContent, StoreFacts, first_names,
     is_of_a_store, same_path,
 };
-use crate::observation::{HostMap, Node, Observation};
+use crate::observation::{HostMap, Mismatch, Node, Observation};
 use crate::request::{OldData, Request};
 use crate::topology::{HostName, NodeClass, NodeId};
 
-pub(super) fn check_store_empty(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const HOST_STORE_EMPTY: Check = Check {
+    name: "host-store-empty",
+    what: "the store of a new host is absent or empty",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::DataLoss),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Journals],
+    when: &[When::Plan, When::Start, When::Installed],
+    run: check_store_empty,
+    ..Check::DEFAULT
+};
+
+fn check_store_empty(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {
         if facts.stores.is_empty() {
@@ -57,8 +69,18 @@ pub(super) fn check_store_empty(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const MEMBERS_STARTABLE: Check = Check {
+    name: "members-startable",
+    what: "no member lacks `kwbase.start_mode`, without which KWDB does not start it again",
+    source: "CheckClusterStartMode (server.go); left out at the address of a removed node (gossip.go)",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_startable,
+    ..Check::DEFAULT
+};
+
 /// Finds running members that could not restart, because their store lacks the file with the start mode.
-pub(super) fn check_startable(cx: &Context<'_>) -> Vec<Problem> {
+fn check_startable(cx: &Context<'_>) -> Vec<Problem> {
     let mode = cx.mode.known().map_or("the start mode", |mode| mode.as_str());
 
     let mut found = Vec::new();
@@ -76,8 +98,18 @@ pub(super) fn check_startable(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const EXPORTS: Check = Check {
+    name: "exports",
+    what: "no leaving host holds exports, in `extern` of a store or in `--external-io-dir`",
+    source: "nodelocal:// files exist on one node only (cli/start.go)",
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_exports,
+    ..Check::DEFAULT
+};
+
 /// Reports the exports on the hosts of leaving nodes. A decommission moves only replicas.
-pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
+fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
     let hosts = cx.leaving.iter().filter_map(|node| cx.host_facts(cx.hosts.host_of(node)?));
     let mut found = Vec::new();
     for facts in hosts {
@@ -562,7 +594,18 @@ fn is_clearable_path(path: &str) -> bool {
     is_normalized && parts.len() >= 2 && !is_home && !is_in_system_tree && !SHARED_PARENTS.contains(&path)
 }
 
-pub(super) fn report_foreign_logs(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const OLD_DATA_CLUSTER: Check = Check {
+    name: Mismatch::FOREIGN_LOG_CHECK,
+    what: "a store that the plan deletes is this cluster's, by its log or its host; only a warning if it is moved aside",
+    source: "KWDB's clog.go",
+    severities: Severities::for_joins(Severity::Refuse),
+    repair: InRepair::Warns,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_foreign_logs,
+    ..Check::DEFAULT
+};
+
+fn report_foreign_logs(cx: &Context<'_>) -> Vec<Problem> {
     let cleared = joining(cx)
         .into_iter()
         .filter(|(host, _)| OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some());
@@ -581,7 +624,17 @@ pub(super) fn report_foreign_logs(cx: &Context<'_>) -> Vec<Problem> {
     messages.map(|message| Problem::new(message).cure(cure).warn_if(!is_deleted)).collect()
 }
 
-pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const OLD_DATA: Check = Check {
+    name: "old-data",
+    what: "what a removed node left on a new host and the plan clears",
+    source: PAGE,
+    severities: Severities::for_joins(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts, Input::Journals],
+    run: report_old_data,
+    ..Check::DEFAULT
+};
+
+fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {
         let Some(old) = OldDataOf::to_clear(&cx.hosts, cx.request, host) else { continue };

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Problem;
-use crate::assess::Context;
+use super::{Check, InRepair, Input, Problem, Severities};
 pub(crate) use crate::assess::streams::{SWITCH_STREAMS_OFF, enabled_streams};
+use crate::assess::{Context, Severity};
 use crate::fact::Fact;
 use crate::request::{Goal, STREAMS_RISK};
 use crate::rows::StreamRow;
@@ -27,7 +27,18 @@ fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
     }
 }
 
-pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const STREAMS: Check = Check {
+    name: STREAMS_RISK,
+    what: "no stream is enabled; a repair gets `streams-ignored` instead",
+    source: "a stream pins the nodes that run when it is switched on (sql/stream_job.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Queries],
+    run: refuse_enabled,
+    ..Check::DEFAULT
+};
+
+fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
     if ignores_streams(&cx.request.operation, &cx.request.options.accepted) {
         return Vec::new();
     }
@@ -36,8 +47,18 @@ pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
     Vec::from_iter(streams.and_then(enabled_streams_problem).map(|problem| problem.cure(SWITCH_STREAMS_OFF)))
 }
 
+pub(super) const STREAMS_IGNORED: Check = Check {
+    name: "streams-ignored",
+    what: "the same with `--accept streams` or `--gone`, or if streams are not reported",
+    source: "a repair must not wait",
+    severities: Severities::for_changes(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Queries],
+    run: warn_ignored,
+    ..Check::DEFAULT
+};
+
 /// Warns of streams that do not refuse the change: the request ignores them, or they are not reported.
-pub(super) fn warn_ignored(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_ignored(cx: &Context<'_>) -> Vec<Problem> {
     let found = match &cx.details.streams {
         None => Some(Problem::new("the FactSource does not report streams, so their targets may miss rows")),
         Some(streams) if ignores_streams(&cx.request.operation, &cx.request.options.accepted) => {

@@ -2,14 +2,25 @@
 
 use super::sickness::diagnosis_of;
 use super::subjects::name;
-use super::{Problem, gone};
-use crate::assess::{Context, Remedy, Retry};
+use super::{Check, InRepair, Input, Problem, Severities, gone};
+use crate::assess::{Context, Remedy, Retry, Severity};
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
 use crate::policy::is_default;
 use crate::topology::{NodeClass, format_node_ids};
 
-pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const TAKE_OVER: Check = Check {
+    name: "take-over",
+    what: "with `--take-over`: the nodes are marked and up, and so is every member",
+    source: "while a member is down, KWDB drops live replicas (allocator.go)",
+    severities: Severities { scale_in: Some(Severity::Refuse), ..Severities::NONE },
+    repair: InRepair::Skipped,
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: check_possible,
+    ..Check::DEFAULT
+};
+
+fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.takes_over() {
         return Vec::new();
     }
@@ -69,7 +80,16 @@ pub(super) fn recommission_first(cx: &Context<'_>, cure: &str) -> String {
     }
 }
 
-pub(super) fn warn_changed_settings(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const TAKE_OVER_SETTINGS: Check = Check {
+    name: "take-over-settings",
+    what: "with `--take-over`: the settings have their defaults",
+    source: "the journal that would restore them may be lost",
+    severities: Severities { scale_in: Some(Severity::Warn), ..Severities::NONE },
+    run: warn_changed_settings,
+    ..Check::DEFAULT
+};
+
+fn warn_changed_settings(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.takes_over() {
         return Vec::new();
     }

@@ -1,16 +1,29 @@
 //! Checks on the flag that KWDB's online upgrade sets on a node. It bars every mark and recommission.
 
-use super::Problem;
 use super::subjects::name;
-use crate::assess::{Context, Retry};
+use super::{Cause, Check, InRepair, Problem, Severities, Subject, When};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::observation::Node;
 use crate::observation::gone::{barring_marks, time_until_dead};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::NodeClass;
 
+pub(super) const NONE_UPGRADING: Check = Check {
+    name: "none-upgrading",
+    what: "no live node is being upgraded, and no node that [died during its \
+           upgrade](../failures.md#a-machine-dies-during-an-upgrade) bars marks; a repair lifts that bar",
+    source: "the server refuses to decommission then (server.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    when: &[When::Plan, When::Start, When::Mark],
+    subject: Some(Subject::Health),
+    run: check_none_upgrading,
+    ..Check::DEFAULT
+};
+
 /// Finds nodes that are being upgraded, or died during their upgrade. KWDB marks no node meanwhile.
-pub(super) fn check_none_upgrading(cx: &Context<'_>) -> Vec<Problem> {
+fn check_none_upgrading(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::from_iter(cx.running_nodes().filter_map(upgrading_problem));
 
     // A node that died blocks marks for `server.time_until_store_dead`, which a repair lowers itself.
@@ -57,8 +70,17 @@ fn find_removed_nodes_that_bar_marks(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+pub(super) const GONE_UPGRADING: Check = Check {
+    name: "gone-upgrading",
+    what: "no dead node keeps the flag of an upgrade",
+    source: "Decommission, Upgrade (server.go)",
+    severities: Severities::for_removals(Severity::Warn),
+    run: warn_flag_stays,
+    ..Check::DEFAULT
+};
+
 /// Warns that a gone node which died during its upgrade keeps KWDB's flag `upgrading`, even after the repair.
-pub(super) fn warn_flag_stays(cx: &Context<'_>) -> Vec<Problem> {
+fn warn_flag_stays(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.leaving.iter().filter(|node| cx.states_gone(node) && node.upgrading == Fact::Known(true)) {
         let time = time_until_dead(cx.obs).map(|time| format!("{time:#}"));

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::subjects::{comma_separated, name};
-use super::{Problem, gone, known_or};
+use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, Subject, When, gone, known_or};
 use crate::assess::candidate::Candidate;
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::health::{needed, tolerates};
 use crate::observation::Means;
@@ -16,9 +16,21 @@ use crate::shrinking::time_to_shrink;
 use crate::topology::{Locality, NodeClass};
 use crate::version::Version;
 
+pub(super) const ZONE_NEED: Check = Check {
+    name: "zone-need",
+    what: "enough members remain for the replicas of every zone configuration",
+    source: "GetNeededReplicas (allocator.go)",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Mark],
+    subject: Some(Subject::Members),
+    run: check_enough_members,
+};
+
 /// Checks that enough live members remain for the `num_replicas` of each `CONFIGURE ZONE` rule. Here a "zone"
 /// is such a rule, not a group of nodes.
-pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
+fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
@@ -92,7 +104,17 @@ fn describe_replica_changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> 
     lines
 }
 
-pub(super) fn report_fewer_replicas(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const FACTOR_SHRINKS: Check = Check {
+    name: "factor-shrinks",
+    what: "zone configurations whose ranges will have fewer replicas",
+    source: "GetNeededReplicas (allocator.go)",
+    severities: Severities::for_removals(Severity::Info),
+    inputs: &[Input::Cluster, Input::Hosts],
+    run: report_fewer_replicas,
+    ..Check::DEFAULT
+};
+
+fn report_fewer_replicas(cx: &Context<'_>) -> Vec<Problem> {
     let lines = describe_replica_changes(cx, |was, will| will < was);
     if lines.is_empty() {
         return Vec::new();
@@ -126,7 +148,16 @@ fn describe_shrink_time(cx: &Context<'_>) -> Option<String> {
     Some(format!("; dropping them takes {takes}"))
 }
 
-pub(super) fn report_more_replicas(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const FACTOR_GROWS: Check = Check {
+    name: "factor-grows",
+    what: "zone configurations whose ranges will have more replicas",
+    source: "GetNeededReplicas (allocator.go)",
+    severities: Severities::for_joins(Severity::Info),
+    run: report_more_replicas,
+    ..Check::DEFAULT
+};
+
+fn report_more_replicas(cx: &Context<'_>) -> Vec<Problem> {
     let lines = describe_replica_changes(cx, |was, will| will > was);
     if lines.is_empty() {
         return Vec::new();
@@ -139,12 +170,23 @@ pub(super) fn report_more_replicas(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).evidence(lines)]
 }
 
+pub(super) const BATCH_TOO_LARGE: Check = Check {
+    name: "batch-too-large",
+    what: "the nodes that leave together cannot hold all replicas of a range that will have fewer",
+    source: "removeDecommissioning (replicate_queue.go)",
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Skipped,
+    when: &[When::Plan, When::Start, When::Round, When::Mark],
+    run: check_batch_size,
+    ..Check::DEFAULT
+};
+
 /// Finds a batch of leaving nodes that may hold all replicas of a range whose required number of replicas
 /// falls.
 ///
 /// Such a range drops replicas before it gets any new one. When only the leaseholder's replica is left to
 /// drop, no store may take the lease, and the range is stuck (`removeDecommissioning`, replicate_queue.go).
-pub(super) fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
+fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
 
     let factors: BTreeSet<u32> = zones.iter().filter_map(|zone| zone.num_replicas.known().copied()).collect();
@@ -314,7 +356,19 @@ fn is_best_effort(cx: &Context<'_>, zone: &Zone) -> bool {
         && cx.obs.ranges.known().is_some_and(|ranges| ranges.iter().any(of_table))
 }
 
-pub(super) fn find_blocking_constraints(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const CONSTRAINTS_BLOCK: Check = Check {
+    name: "constraints-block",
+    what: "no zone constraint keeps replicas on a leaving node",
+    source: PAGE,
+    severities: Severities::for_removals(Severity::Refuse),
+    repair: InRepair::Refuses(Cause::Failure),
+    inputs: &[Input::Cluster, Input::Queries, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round, When::Mark],
+    subject: Some(Subject::Members),
+    run: find_blocking_constraints,
+};
+
+fn find_blocking_constraints(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.zones, "the list of zones", |zones| {
         let blocked = blocked_zones(cx, zones).into_iter().filter(|b| !is_best_effort(cx, b.zone));
         blocked.map(|b| b.problem).collect()
@@ -325,9 +379,20 @@ fn leaving_localities_by_name(cx: &Context<'_>) -> BTreeMap<String, String> {
     cx.leaving.iter().filter_map(|n| Some((name(n), n.locality.known()?.to_string()))).collect()
 }
 
+pub(super) const CONSTRAINTS_NAME: Check = Check {
+    name: "constraints-name",
+    what: "no zone constraint names a leaving node's locality",
+    source: PAGE,
+    severities: Severities::for_removals(Severity::Warn),
+    inputs: &[Input::Cluster, Input::Hosts],
+    when: &[When::Plan, When::Start, When::Round],
+    run: find_affected_constraints,
+    ..Check::DEFAULT
+};
+
 /// Reports zone constraints that are affected, but do not block the change: those of time-series partitions,
 /// which KWDB ignores if it cannot meet them, and those that name a leaving node but can still be met.
-pub(super) fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
+fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
 
     let mut found = Vec::new();
@@ -366,7 +431,16 @@ fn names_any_locality(groups: Option<&Vec<ConstraintGroup>>, localities: &[&Loca
     constraints.any(|constraint| localities.iter().any(|locality| constraint.refers_to(locality)))
 }
 
-pub(super) fn check_lease_preferences(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) const LEASE_PREFERENCES: Check = Check {
+    name: "lease-preferences",
+    what: "no lease preference names a leaving node's locality",
+    source: PAGE,
+    severities: Severities::for_removals(Severity::Warn),
+    run: check_lease_preferences,
+    ..Check::DEFAULT
+};
+
+fn check_lease_preferences(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
     let localities = cx.leaving_localities();
 
