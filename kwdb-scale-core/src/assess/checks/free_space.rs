@@ -20,7 +20,6 @@ pub(super) const DISK_FREE: Check = Check {
         scale_in: Some(Severity::Refuse),
         replace: Some(Severity::Refuse),
         nothing: Some(Severity::Warn),
-        ..Severities::NONE
     },
     repair: InRepair::Warns,
     inputs: &[Input::Cluster, Input::Hosts],

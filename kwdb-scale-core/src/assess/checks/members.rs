@@ -83,7 +83,6 @@ pub(super) const MEMBERS_ALIVE: Check = Check {
         scale_in: Some(Severity::Refuse),
         replace: Some(Severity::Refuse),
         nothing: Some(Severity::Refuse),
-        ..Severities::NONE
     },
     repair: InRepair::Refuses(Cause::DataLoss),
     inputs: &[Input::Cluster, Input::Hosts],
