@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use kwdb_scale_core::execute::{ObserveOptions, observe};
 use kwdb_scale_core::observation::{full_survey, view_survey};
+use kwdb_scale_core::observe::{ObserveOptions, observe};
 use kwdb_scale_core::ports::FactSource;
 use kwdb_scale_core::rows::{Answer, Query, Rows};
 use kwdb_scale_core::statement;

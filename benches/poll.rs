@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion};
 use jiff::Timestamp;
-use kwdb_scale_core::execute::{JournalRecord, ObserveOptions, Record, observe};
+use kwdb_scale_core::execute::{JournalRecord, Record};
 use kwdb_scale_core::kwbase::parse;
+use kwdb_scale_core::observe::{ObserveOptions, observe};
 use kwdb_scale_core::ports::{Command, DecommissionControl, FactSource, Gateway, HostTransport, Journal};
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StoreId};

@@ -12,9 +12,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
-use kwdb_scale_core::execute::{End, Operation, observe_details};
+use kwdb_scale_core::execute::{End, Operation};
 use kwdb_scale_core::jiff::SignedDuration;
 use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security, StoreSpec};
+use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::plan::{Plan, plan_with};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{HostTransport, Ports};

@@ -26,7 +26,7 @@ const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
 /// Facts about a cluster that [`Observation`] has no fields for.
 ///
-/// [`observe_details`](crate::execute::observe_details) reads them, and [`plan_with`](crate::plan::plan_with)
+/// [`observe_details`](crate::observe::observe_details) reads them, and [`plan_with`](crate::plan::plan_with)
 /// checks them. A field is `None` if the [`FactSource`](crate::ports::FactSource) does not support its query,
 /// which causes a warning. An unknown fact causes a refusal.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -134,6 +134,7 @@ pub mod journal;
 #[doc(hidden)]
 pub mod logout;
 pub mod observation;
+pub mod observe;
 pub mod plan;
 pub mod policy;
 pub mod ports;

@@ -11,14 +11,15 @@ use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
 use kwdb_scale_core::details::Details;
-use kwdb_scale_core::execute::{
-    Awaited, ObserveError, ObserveOptions, Ports, SeedRules, observe_by_sql, observe_details, observe_hosts,
-    observe_id, observe_nodes,
-};
+use kwdb_scale_core::execute::Ports;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::{ExpectedCluster, KwbaseHost};
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observe::{
+    Awaited, ObserveError, ObserveOptions, SeedRules, observe_by_sql, observe_details, observe_hosts,
+    observe_id, observe_nodes,
+};
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::distance::unless_silent;

@@ -10,9 +10,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::history::{Extent, RECENT_JOURNALS};
 use kwdb_scale_core::details::Configuration;
-use kwdb_scale_core::execute::{Record, SeedAnswers, SeedRules};
+use kwdb_scale_core::execute::Record;
 use kwdb_scale_core::kwbase::ExpectedCluster;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observe::{SeedAnswers, SeedRules};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Journals, PortError};
 use kwdb_scale_core::request::Inventory;

@@ -11,9 +11,9 @@ use kwdb_scale_core::comparison::rewrite::{
 };
 use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, series_ranges};
 use kwdb_scale_core::details::Details;
-use kwdb_scale_core::execute::Compare;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observe::Compare;
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{ColumnRow, Query, RangeRow, Rows};
 use kwdb_scale_core::topology::{ClusterId, NodeClass, NodeId, RangeId, StoreId};

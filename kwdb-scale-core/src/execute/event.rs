@@ -5,17 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::assess::When;
 use crate::canonical;
-use crate::comparison::Comparison;
 use crate::fact::Fact;
 use crate::journal::{Act, End};
 use crate::observation::{Reply, Service};
+use crate::observe::inputs::Checks;
 use crate::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateFacts, CertifyHost, DecommissionStatus, Enqueued,
     Gateway, HostFacts, Means, PortErrorKind, ProcessState, Readiness, StopNode,
 };
-use crate::request::Request;
 use crate::rows::Query;
 use crate::schema::{self, ReadError};
 use crate::topology::{Address, HostName, NodeId, RangeId};
@@ -89,22 +87,6 @@ pub(super) struct Look {
     /// The checks to run on this poll. The driver gathers all their inputs, which replace `hosts` and
     /// `authority`.
     pub checks: Option<Box<Checks>>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Checks {
-    pub when: When,
-    pub request: Request,
-    /// The nodes that were stopped gracefully, according to the plan.
-    pub stopped: BTreeSet<NodeId>,
-    /// The comparison of rows, once this stage has made it.
-    pub rows: Option<Comparison>,
-}
-
-impl Checks {
-    pub(super) fn new(when: When, request: Request) -> Self {
-        Self { when, request, stopped: BTreeSet::new(), rows: None }
-    }
 }
 
 impl Look {
@@ -361,8 +343,4 @@ impl Progress {
 /// Returns `true` if the query scans the meta ranges, which is slow in a large cluster.
 pub(super) fn scans_ranges(query: &Query) -> bool {
     matches!(query, Query::Ranges | Query::ReplicaCounts(_) | Query::RangesOn { .. })
-}
-
-pub(super) fn with_address(error: &str, gateway: &Address) -> String {
-    if error.contains(gateway.as_str()) { error.to_owned() } else { format!("{gateway}: {error}") }
 }

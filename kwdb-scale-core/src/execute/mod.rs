@@ -21,22 +21,13 @@ pub use crate::journal::{
     self, Act, ActResult, Cancel, Certification, End, JournalRecord, Ledger, OutOfOrder, Purpose, Record,
     SavedSetting, StopReason, Stopped, StreamGap,
 };
+pub use crate::observe::observe_details;
 pub use crate::ports::Ports;
 pub use aftermath::overlap::Changed;
 pub use aftermath::owed::{Owed, hook_node};
 pub use event::{EVENT_SCHEMA, Progress, WaitReason};
-pub use io::awaited::Awaited;
 pub use io::canceller::Canceller;
-pub use io::compare::Compare;
 pub use io::driver::Advance;
-pub use io::inputs::{Caller, check_for_plan};
 pub use io::leftovers::{Remains, clean_certificates};
-pub use io::observe::{
-    ObserveError, ObserveOptions, confirm_sole_loss, observe, observe_by_sql, observe_details, observe_hosts,
-    observe_id, observe_nodes, observe_through,
-};
 pub use io::operation::{EventStream, ExecuteError, Operation};
-pub use io::seeds::{SeedAnswers, SeedRules};
 pub use io::settings::restore_held_balancing;
-#[doc(hidden)]
-pub use io::survey::survey;

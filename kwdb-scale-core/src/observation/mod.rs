@@ -7,6 +7,7 @@ pub(crate) mod gone;
 mod host_map;
 mod identity;
 mod means;
+pub(crate) mod roll_call;
 pub(crate) mod volume;
 pub(crate) mod zone;
 

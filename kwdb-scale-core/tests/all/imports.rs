@@ -113,6 +113,29 @@ fn no_module_of_core_imports_the_module_hosts() {
 }
 
 #[test]
+fn no_module_of_core_imports_the_executor() {
+    let edges = imports(&modules_of("kwdb-scale-core"), CRATE_ROOT);
+    assert!(edges["execute"].contains("observe"), "a known import was not found");
+
+    let importers: Vec<&String> =
+        edges.iter().filter(|(_, to)| to.contains("execute")).map(|(from, _)| from).collect();
+    assert_eq!(importers, [""; 0]);
+}
+
+#[test]
+fn planning_of_the_library_imports_nothing_from_the_executor() {
+    let all = modules_of("kwdb-scale");
+    let planning = all.iter().filter(|(path, _)| path.first().is_some_and(|room| room == "review"));
+    let texts: Vec<&String> = planning.map(|(_, text)| text).collect();
+
+    assert!(
+        texts.iter().any(|text| text.contains("kwdb_scale_core::observe")),
+        "a known import was not found"
+    );
+    assert!(!texts.iter().any(|text| text.contains("kwdb_scale_core::execute")));
+}
+
+#[test]
 fn model_of_the_simulator_has_no_import_cycles() {
     let edges = imports(&modules_of("kwdb-scale-sim"), &["model".to_owned()]);
     // `links` is known to import `cluster`, which shows that the search for imports works.

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::execute::{Cancel, ExecuteError, ObserveOptions, Operation, Ports, observe};
+use kwdb_scale_core::execute::{Cancel, ExecuteError, Operation, Ports};
+use kwdb_scale_core::observe::{ObserveOptions, observe};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{FactSource, NodeLifecycle};
 

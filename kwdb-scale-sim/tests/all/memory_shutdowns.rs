@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kwdb_scale_core::comparison::Effort;
-use kwdb_scale_core::execute::{Compare, survey};
+use kwdb_scale_core::observe::{Compare, survey};
 use kwdb_scale_core::rows::{Query, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::{SimHost, World};

@@ -1,18 +1,18 @@
 //! Plans the repair of a lost node, and fences its machine.
 
 use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
-use kwdb_scale_core::execute::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Mismatch, Observation};
+use kwdb_scale_core::observe::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::decide::Fences;
-use super::machine::Route;
+use super::machine::{self, Route};
 use super::memory::deaths;
 use super::service::{self, FENCE_DEADLINE};
-use super::{Alert, Desired, Fence, Objection, machine};
+use super::{Alert, Desired, Fence, Objection};
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};

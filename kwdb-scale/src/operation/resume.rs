@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use kwdb_scale_core::execute::Operation as CoreOperation;
-use kwdb_scale_core::execute::{Awaited, Cancel, Ledger, Progress, Purpose};
+use kwdb_scale_core::execute::{Cancel, Ledger, Operation as CoreOperation, Progress, Purpose};
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observe::Awaited;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
 use kwdb_scale_core::request::{NodeRef, STREAMS_RISK};
@@ -21,8 +21,7 @@ use crate::access::expected;
 use crate::change::must_be_acceptable;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history;
-use crate::history::{Past, Revision, Why};
+use crate::history::{self, Past, Revision, Why};
 use crate::review::{CheckInputs, SharedRows};
 
 type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), Error>> + Send + 'a>;

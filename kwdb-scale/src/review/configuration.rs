@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use futures_util::future::join_all;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::details::{Configuration, ConfiguredHost, Details};
-use kwdb_scale_core::execute::observe_details;
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
 use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 

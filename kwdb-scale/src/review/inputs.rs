@@ -4,28 +4,24 @@ use std::collections::BTreeMap;
 
 use crate::journals::damage_error;
 use async_trait::async_trait;
-use kwdb_scale_core::assess::{Assessment, Finding, Severity};
-use kwdb_scale_core::assess::{for_observation, resolve};
+use kwdb_scale_core::assess::{Assessment, Finding, Severity, for_observation, resolve};
 use kwdb_scale_core::comparison::{Comparison, Crash, Effort};
 use kwdb_scale_core::details::Details;
-use kwdb_scale_core::execute::check_for_plan;
-use kwdb_scale_core::execute::{Awaited, Caller};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::observe::{Awaited, Caller, check_for_plan};
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, TS_REBALANCE, is_default};
 use kwdb_scale_core::ports::StoreContent;
-use kwdb_scale_core::request::OldData;
-use kwdb_scale_core::request::Request;
+use kwdb_scale_core::request::{OldData, Request};
 use kwdb_scale_core::topology::{Address, HostName, NodeClass};
 
 use super::SharedRows;
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::Extent;
 use crate::history::row_evidence::add_fuller_copies;
-use crate::history::{FinishedOperations, History, Past};
+use crate::history::{Extent, FinishedOperations, History, Past};
 
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Assessment, Finding, for_observation};
-use kwdb_scale_core::execute::Awaited;
 use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observe::Awaited;
 use kwdb_scale_core::plan::plan_assessed;
 use kwdb_scale_core::request::Request;
 use serde_json::{Value, json};

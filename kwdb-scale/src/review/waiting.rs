@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::assess::{Finding, Retry, Severity, assess_with, for_observation};
 use kwdb_scale_core::details::Details;
-use kwdb_scale_core::execute::{ObserveOptions, observe};
+use kwdb_scale_core::observe::{ObserveOptions, observe};
 use kwdb_scale_core::ports::{Clock, PortError};
 use kwdb_scale_core::request::Request;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kwdb_scale_core::comparison::rewrite::{
     Obstacle, find_obstacle_to_reads, find_obstacle_to_writes, queries_for_obstacles,
 };
-use kwdb_scale_core::execute::survey;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observe::survey;
 use kwdb_scale_core::ports::Ports;
 
 use crate::cluster::Cluster;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kwdb_scale::core::execute::{ObserveError, ObserveOptions, SeedRules, observe_through};
+use kwdb_scale::core::observe::{ObserveError, ObserveOptions, SeedRules, observe_through};
 use kwdb_scale::core::ports::{FactSource, MockFactSource, NodeLifecycle, PortError, PortErrorKind};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Link, SimHost, World};

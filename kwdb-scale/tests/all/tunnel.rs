@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::core::execute::{ObserveOptions, SeedRules, observe_by_sql, observe_id};
+use kwdb_scale::core::observe::{ObserveOptions, SeedRules, observe_by_sql, observe_id};
 use kwdb_scale::core::ports::{FactSource, PortError};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::core::topology::{ClusterId, StartMode};

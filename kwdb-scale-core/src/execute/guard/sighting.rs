@@ -2,9 +2,9 @@
 
 use jiff::SignedDuration;
 
-use crate::execute::members::roll_call::{Role, RollCall};
 use crate::execute::members::roster::Roster;
 use crate::journal::{Act, ActResult, Ledger};
+use crate::observation::roll_call::{Role, RollCall};
 use crate::plan::Step;
 use crate::policy::ACT_SHOWS_WITHIN;
 use crate::topology::{NodeClass, NodeId};

@@ -14,12 +14,12 @@ use jiff::Timestamp;
 
 use super::canceller::Canceller;
 use super::driver::{Advance, Driver};
-use super::inputs::Caller;
 use crate::comparison::Crash;
 use crate::execute::event::Progress;
 use crate::execute::machine::Machine;
 use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Purpose, Record};
 use crate::observation::Observation;
+use crate::observe::inputs::Caller;
 use crate::plan::{Plan, Step, Violation, check};
 use crate::ports::{HookRunner, LockGuard, PortError, Ports};
 use crate::request::NodeRef;

@@ -1,26 +1,27 @@
 //! Performs polls and actions through the ports.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::reach::connect_from;
 use super::settings;
-use crate::execute::event::{Begun, Look, Looked, Order, Statuses, scans_ranges, with_address};
+use crate::execute::event::{Begun, Look, Looked, Order, Statuses, scans_ranges};
 use crate::fact::Fact;
 use crate::installation::InstallHost;
 use crate::journal::{Act, ActResult, Ledger};
 use crate::observation::Reply;
-use crate::ports::distance::unless_silent_on;
+use crate::observe::calls::{
+    CERTIFICATES_DEADLINE, LONGEST_ROUND_TRIP, deadline_error, fact_from, follow_up_query, inspect_authority,
+    read_within, reply_if_supported, without_round_trip, yield_now,
+};
+use crate::observe::reach::connect_from;
 use crate::ports::{
-    AuthorityFacts, CertificateControl, CertificateFacts, ClearData, Clock, DecommissionStatus, HostFacts,
-    PortError, PortErrorKind, Ports, ProcessState, Readiness, StartNode, StartOutcome, StopNode,
+    CertificateFacts, ClearData, DecommissionStatus, HostFacts, PortError, PortErrorKind, Ports,
+    ProcessState, Readiness, StartNode, StartOutcome, StopNode,
 };
 use crate::rows::{Answer, Query};
 use crate::topology::{Address, HostName, NodeId};
@@ -31,24 +32,12 @@ const STATUS_DEADLINE: Duration = Duration::from_secs(30);
 
 const READY_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Deadline for inspecting certificates, so that a hung issuer cannot block the poll. It spans several of the
-/// port's own deadlines.
-const CERTIFICATES_DEADLINE: SignedDuration = SignedDuration::from_mins(3);
-
 /// Deadline for inspecting the host of a gone node, which probably drops our packets if it is silent.
 const GONE_HOST_DEADLINE: SignedDuration = SignedDuration::from_secs(5);
 
 /// Timeout of a quick query once another member has answered all its queries. Without it, a hung member would
 /// delay the poll by the much longer deadline for scans.
 const QUICK_QUERY_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
-
-/// A quick query that takes longer shows a login or a busy server, and not the distance.
-pub(super) const LONGEST_ROUND_TRIP: SignedDuration = SignedDuration::from_secs(1);
-
-/// Returns the time for which a call has kept the server or the link busy.
-pub(super) fn without_round_trip(took: SignedDuration, round_trip: SignedDuration) -> SignedDuration {
-    took.saturating_sub(round_trip).max(SignedDuration::ZERO)
-}
 
 fn asks_leases(query: &Query) -> bool {
     matches!(query, Query::Moves { .. } | Query::LeasesOf(_))
@@ -109,38 +98,6 @@ async fn fetch(
         }
         yield_now().await;
     }
-}
-
-pub(super) fn reply_if_supported(
-    gateway: &Address,
-    query: &Query,
-    result: Result<Answer, PortError>,
-) -> Option<Reply> {
-    let is_unsupported = result.as_ref().is_err_and(|e| e.kind() == PortErrorKind::Unsupported);
-    if is_unsupported && query.is_optional() {
-        return None;
-    }
-
-    let result = result.map_err(|e| with_address(&e.chain(), gateway));
-    Some(Reply { gateway: gateway.clone(), query: query.clone(), result })
-}
-
-/// Returns the query that is needed to interpret the replies of one gateway, if there is one.
-pub(super) fn follow_up_query(replies: &[Reply]) -> Option<Query> {
-    replies.iter().find_map(|reply| reply.result.as_ref().ok()?.rows.follow_up())
-}
-
-/// Yields once, so that the poll's other queries can run even if the clock's sleep returns immediately.
-pub(super) async fn yield_now() {
-    let mut has_yielded = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// Performs a poll. Queries the gateways concurrently, and runs the queries of each gateway in order.
@@ -337,43 +294,10 @@ async fn find_running_actions(ports: &Ports, look: &Look) -> Vec<(Act, Fact<Opti
     join_all(requests).await
 }
 
-pub(super) fn fact_from<T>(result: Result<T, PortError>) -> Fact<T> {
-    result.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known)
-}
-
-/// A slow link extends the deadline, so this is only for reads.
-async fn read_within<T>(
-    clock: &dyn Clock,
-    deadline: SignedDuration,
-    what: &str,
-    call: impl Future<Output = Result<T, PortError>>,
-) -> Result<T, PortError> {
-    let result = unless_silent_on(clock, deadline.unsigned_abs(), call).await;
-    result.unwrap_or_else(|| Err(deadline_error(what, deadline)))
-}
-
-fn deadline_error(what: &str, deadline: SignedDuration) -> PortError {
-    PortError::new(PortErrorKind::Deadline, format!("{what} did not finish within {deadline:#}"))
-}
-
 fn no_issuer_error() -> PortError {
     let text = "no certificate issuer is configured; configure a CA, or put the certificates on the host \
                 and do not request any";
     PortError::new(PortErrorKind::Config, text)
-}
-
-/// Inspects the CA. Returns `None` if no CA is configured.
-pub(super) async fn inspect_authority(
-    port: Option<&dyn CertificateControl>,
-    members: &[HostName],
-    clock: Option<&dyn Clock>,
-) -> Option<Result<AuthorityFacts, PortError>> {
-    let reading = port.filter(|port| port.issues())?.authority(members);
-    let facts = match clock {
-        Some(clock) => read_within(clock, CERTIFICATES_DEADLINE, "the certificate check", reading).await,
-        None => reading.await,
-    };
-    Some(facts)
 }
 
 fn replica_counts(statuses: Vec<DecommissionStatus>) -> ActResult {

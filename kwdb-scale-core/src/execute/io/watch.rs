@@ -9,12 +9,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::{Either, join_all, select, select_all};
 use jiff::{SignedDuration, Timestamp};
 
-use super::perform::{perform_act, perform_poll, yield_now};
+use super::perform::{perform_act, perform_poll};
 use crate::execute::event::{Look, Looked, Order};
 use crate::execute::machine::Machine;
-use crate::execute::members::roll_call;
 use crate::journal::ActResult;
 use crate::observation::Reply;
+use crate::observation::roll_call;
+use crate::observe::calls::yield_now;
 use crate::ports::{Gateway, PortError, PortErrorKind, Ports};
 use crate::topology::NodeId;
 use crate::util::time::later;

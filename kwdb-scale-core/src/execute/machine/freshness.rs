@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::io::Output;
 use super::{Machine, Turn};
 use crate::execute::event::{Look, Looked, Order};
-use crate::execute::members::roll_call::{self, RollCall};
+use crate::observation::roll_call::{self, RollCall};
 use crate::ports::PortErrorKind;
 
 /// The age of a poll up to which an action may rest on it.

@@ -25,12 +25,12 @@ use std::collections::{BTreeSet, VecDeque};
 use jiff::Timestamp;
 
 use super::event::{Looked, Nudged, Order, Progress};
-use super::members::roll_call::RollCall;
 use super::state::ending::Course;
 use super::state::{Stage, State};
 use super::steps::stages::rows;
 use crate::comparison::Crash;
 use crate::journal::{Act, Ledger, Record};
+use crate::observation::roll_call::RollCall;
 use crate::observation::{Observation, Reply};
 use crate::plan::{Plan, Step};
 use crate::request::NodeRef;

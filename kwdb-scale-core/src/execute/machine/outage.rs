@@ -8,12 +8,12 @@ use jiff::Timestamp;
 
 use super::permit::Failure;
 use crate::execute::event::Look;
-use crate::execute::members::roll_call;
 use crate::execute::state::State;
 use crate::execute::steps::vocabulary::names::name;
 use crate::fact::Fact;
 use crate::journal::{End, StopReason};
 use crate::observation::gone::is_down;
+use crate::observation::roll_call;
 use crate::observation::{Node, Observation};
 use crate::plan::Step;
 use crate::topology::{NodeClass, NodeId};

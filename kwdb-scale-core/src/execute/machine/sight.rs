@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use crate::execute::event::{Look, Looked, scans_ranges, with_address};
-use crate::execute::members::roll_call::{self, Role, RollCall};
+use crate::execute::event::{Look, Looked, scans_ranges};
 use crate::execute::state::{Stage, State};
 use crate::execute::steps::vocabulary::names::{name, names, verb};
 use crate::journal::{StopReason, Stopped};
+use crate::observation::roll_call::{self, Role, RollCall};
 use crate::observation::{Observation, Reply};
+use crate::observe::calls::with_address;
 use crate::plan::Step;
 use crate::rows::Query;
 use crate::topology::{Address, NodeId};

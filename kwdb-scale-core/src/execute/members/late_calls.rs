@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::roll_call::RollCall;
 use super::roster::Roster;
 use crate::journal::{Act, Ledger};
+use crate::observation::roll_call::RollCall;
 use crate::topology::NodeId;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

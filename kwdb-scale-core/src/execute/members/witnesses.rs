@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::roll_call::RollCall;
+use crate::observation::roll_call::RollCall;
 use crate::topology::{Address, Gateway, NodeId};
 use crate::util::time::later;
 

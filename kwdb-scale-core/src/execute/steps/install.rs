@@ -2,10 +2,11 @@
 
 use super::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
-use crate::execute::event::{Checks, Progress};
+use crate::execute::event::Progress;
 use crate::execute::state::State;
 use crate::installation::{InstallAction, Installation};
 use crate::journal::{Act, ActResult, Ledger, StopReason};
+use crate::observe::inputs::Checks;
 use crate::request::{Goal, Options, Request};
 use crate::topology::HostName;
 use crate::warning::{Warning, WarningKind};

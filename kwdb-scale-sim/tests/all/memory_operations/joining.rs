@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use kwdb_scale_core::details::Details;
-use kwdb_scale_core::execute::{End, ObserveOptions, Operation, observe};
+use kwdb_scale_core::execute::{End, Operation};
+use kwdb_scale_core::observe::{ObserveOptions, observe};
 use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::request::{OldData, Options};
 use kwdb_scale_core::safety::safe_to_wipe_with;

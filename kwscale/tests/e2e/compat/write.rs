@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kwdb_scale_core::execute::journal::encode;
-use kwdb_scale_core::execute::{
-    Advance, Cancel, End, Ledger, Operation, Ports, Record, StopReason, observe_details,
-};
+use kwdb_scale_core::execute::{Advance, Cancel, End, Ledger, Operation, Ports, Record, StopReason};
+use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::plan::plan_with;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{

@@ -5,12 +5,12 @@
 
 use super::rows;
 use crate::assess::When;
-use crate::execute::event::Checks;
 use crate::execute::state::{Occasion, State};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::observation::Observation;
+use crate::observe::inputs::Checks;
 use crate::plan::Step;
 use crate::topology::NodeId;
 

@@ -11,7 +11,7 @@ use super::recheck::POLLS_TO_STOP;
 use super::rows;
 use super::undo;
 use crate::assess::{Finding, When};
-use crate::execute::event::{Checks, Look};
+use crate::execute::event::Look;
 use crate::execute::state::work::Work;
 use crate::execute::state::{Occasion, Stage, State};
 use crate::execute::steps::restore_setting::ensure_restored;
@@ -22,6 +22,7 @@ use crate::execute::steps::vocabulary::view::{
     GatewayView, MarkState, gateway_views, mark_state, poll_gateways,
 };
 use crate::journal::{Act, StopReason};
+use crate::observe::inputs::Checks;
 use crate::plan::Step;
 use crate::policy::{BALANCING_OFF, RATE_SETTINGS};
 use crate::request::NodeRef;

@@ -14,7 +14,6 @@ mod count;
 mod keeper;
 mod limit;
 mod pass;
-mod running;
 mod settle;
 mod shutdown;
 mod standings;
@@ -33,11 +32,10 @@ use jiff::SignedDuration;
 
 use self::aftermath::do_all_answer;
 use self::count::Counter;
-use self::keeper::Keeper;
+pub(crate) use self::keeper::{Keeper, Outbox};
 use self::limit::READ_DEADLINE;
-pub(super) use self::limit::await_time;
+pub(crate) use self::limit::await_time;
 use self::pass::Pass;
-pub(super) use self::running::RunningComparison;
 use self::settle::settle_suspicions;
 use self::standings::Standings;
 use self::view::{View, observe_replicas};
@@ -77,7 +75,7 @@ impl<'a> Compare<'a> {
     }
 
     /// Lists the ranges through a gateway first. That takes its time from that for the counts.
-    async fn run_through(self, gateway: &Address, keeper: Keeper) -> Comparison {
+    pub(crate) async fn run_through(self, gateway: &Address, keeper: Keeper) -> Comparison {
         let clock = &*self.ports.clock;
         let began = clock.now();
         let patience = self.effort.time_to_count().unwrap_or(READ_DEADLINE).unsigned_abs();
@@ -164,7 +162,7 @@ impl<'a> Compare<'a> {
 
 /// Returns the time for `wanted` ranges, if `counted` ranges have taken `took`. With none, the first was under
 /// way.
-fn extrapolate(took: SignedDuration, counted: usize, wanted: usize) -> Option<SignedDuration> {
+pub(crate) fn extrapolate(took: SignedDuration, counted: usize, wanted: usize) -> Option<SignedDuration> {
     let seconds = took.as_secs_f64() * wanted as f64 / counted.max(1) as f64;
     SignedDuration::try_from_secs_f64(seconds.ceil()).ok()
 }

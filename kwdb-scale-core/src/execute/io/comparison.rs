@@ -6,18 +6,17 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
-use super::keeper::{Keeper, Outbox};
-use super::{Compare, extrapolate};
 use crate::comparison::{Comparison, EqualRanges};
 use crate::execute::event::Progress;
 use crate::execute::machine::CompareOrder;
+use crate::observe::compare::{Compare, Keeper, Outbox, extrapolate};
 use crate::ports::Ports;
 use crate::util::time::later;
 
 const REPORT_INTERVAL: SignedDuration = SignedDuration::from_secs(2);
 
 /// Dropping this abandons the comparison.
-pub(in crate::execute::io) struct RunningComparison {
+pub(super) struct RunningComparison {
     /// The mutex is never locked. It keeps an operation `Sync`.
     future: Mutex<BoxFuture<'static, Comparison>>,
     tally: Arc<Mutex<Tally>>,
@@ -35,7 +34,7 @@ struct Tally {
 }
 
 impl RunningComparison {
-    pub(in crate::execute::io) fn start(ports: &Ports, order: &CompareOrder) -> Self {
+    pub(super) fn start(ports: &Ports, order: &CompareOrder) -> Self {
         let began = ports.clock.now();
         let tally = Arc::new(Mutex::new(Tally { counted: 0, of: order.ranges, reused: None }));
         let outbox = Outbox::default();
@@ -65,20 +64,20 @@ impl RunningComparison {
     }
 
     /// Continues the comparison. The future may be dropped without a loss.
-    pub(in crate::execute::io) async fn finish(&mut self) -> Comparison {
+    pub(super) async fn finish(&mut self) -> Comparison {
         self.future.get_mut().unwrap_or_else(PoisonError::into_inner).await
     }
 
     /// Returns the counts that are ready for the journal.
-    pub(in crate::execute::io) fn take_batches(&self) -> Vec<EqualRanges> {
+    pub(super) fn take_batches(&self) -> Vec<EqualRanges> {
         self.outbox.take()
     }
 
-    pub(in crate::execute::io) fn next_report(&self) -> Timestamp {
+    pub(super) fn next_report(&self) -> Timestamp {
         self.next_report
     }
 
-    pub(in crate::execute::io) fn report_if_due(&mut self, now: Timestamp) -> Option<Progress> {
+    pub(super) fn report_if_due(&mut self, now: Timestamp) -> Option<Progress> {
         if now < self.next_report {
             return None;
         }

@@ -3,11 +3,11 @@
 use super::ObserveOptions;
 use super::gateways::AvoidedGateways;
 use crate::assess::{is_installed_by, models, resolve};
-use crate::execute::io::awaited::Awaited;
-use crate::execute::io::perform::{fact_from, inspect_authority};
-use crate::execute::io::reach::{resolve_names, test_connections};
 use crate::fact::Fact;
 use crate::observation::{HostMap, Mismatch, Observation, Reach};
+use crate::observe::awaited::Awaited;
+use crate::observe::calls::{fact_from, inspect_authority};
+use crate::observe::reach::{resolve_names, test_connections};
 use crate::ports::{Clock, HostFacts, NodeLifecycle};
 use crate::request::Request;
 use crate::topology::{HostName, NodeClass};

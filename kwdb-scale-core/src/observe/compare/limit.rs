@@ -78,7 +78,7 @@ pub(super) async fn until_deadline<T>(
 }
 
 /// Waits beside other work until a time. A simulated clock would not end its wait if that work advances it.
-pub(in crate::execute::io) async fn await_time(clock: &dyn Clock, time: Timestamp) {
+pub(crate) async fn await_time(clock: &dyn Clock, time: Timestamp) {
     let mut timer = clock.await_deadline(time);
     poll_fn(|cx| if clock.now() >= time { Poll::Ready(()) } else { timer.as_mut().poll(cx) }).await;
 }

@@ -2,7 +2,7 @@
 //! facts.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,11 +10,10 @@ use async_trait::async_trait;
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::observe::{ObserveOptions, observe_details, observe_hosts};
+use super::{ObserveOptions, observe_details, observe_hosts};
 use crate::assess::{Assessment, Finding, Input, Severity, When, copies_series, for_observation, run_checks};
 use crate::comparison::{CRASH_CHECK, Comparison, Crash, Effort};
 use crate::details::Details;
-use crate::execute::event::Checks;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply};
 use crate::plan::{gateways, plan_assessed};
@@ -28,6 +27,22 @@ use crate::util::time::later;
 const DRY_RUN_COMMAND_DEADLINE: Duration = Duration::from_secs(30);
 /// Deadline for the whole dry run.
 const DRY_RUN_DEADLINE: SignedDuration = SignedDuration::from_secs(60);
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Checks {
+    pub when: When,
+    pub request: Request,
+    /// The nodes that were stopped gracefully, according to the plan.
+    pub stopped: BTreeSet<NodeId>,
+    /// The comparison of rows, once this stage has made it.
+    pub rows: Option<Comparison>,
+}
+
+impl Checks {
+    pub(crate) fn new(when: When, request: Request) -> Self {
+        Self { when, request, stopped: BTreeSet::new(), rows: None }
+    }
+}
 
 /// The inputs that only the caller has.
 #[doc(hidden)]
@@ -76,7 +91,7 @@ pub async fn check_for_plan(
 /// Runs the checks during an operation. If they need the hosts and the CA, first adds those to the
 /// `observation`, which a poll has read by SQL. `replies` must include the answers to the queries of
 /// [`Details`].
-pub(super) async fn check_in_poll(
+pub(crate) async fn check_in_poll(
     ports: &Ports,
     observation: &mut Observation,
     replies: &[Reply],

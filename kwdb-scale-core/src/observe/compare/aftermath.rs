@@ -13,11 +13,11 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::await_time;
 use crate::comparison::Effort;
-use crate::execute::io::perform::yield_now;
-use crate::execute::io::survey::survey;
 use crate::fact::Fact;
 use crate::observation::gone::{has_fallen, has_restarted, is_down};
 use crate::observation::{Node, Observation};
+use crate::observe::calls::yield_now;
+use crate::observe::survey::survey;
 use crate::ports::distance::unless_silent_on;
 use crate::ports::{PortErrorKind, Ports};
 use crate::rows::Query;

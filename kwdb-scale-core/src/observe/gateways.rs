@@ -1,9 +1,9 @@
 //! Chooses the nodes through which the cluster is read.
 
 use super::{ObserveError, fetch_reply};
-use crate::execute::io::seeds::{SeedRules, Turns};
 use crate::observation::gone::is_down;
 use crate::observation::{Observation, Reply};
+use crate::observe::seeds::{SeedRules, Turns};
 use crate::ports::{FactSource, PortError};
 use crate::request::{NodeRef, Request};
 use crate::rows::{Query, Rows};

@@ -18,10 +18,10 @@ use crate::rows::{LivenessRow, NodeRow, Query, Rows};
 use crate::topology::{Address, Gateway, NodeId};
 
 /// The queries that a member must answer to be a witness. It answers both from its gossip, without any range.
-pub(in crate::execute) const QUERIES: [Query; 2] = [Query::Liveness, Query::Nodes];
+pub(crate) const QUERIES: [Query; 2] = [Query::Liveness, Query::Nodes];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::execute) enum Role {
+pub(crate) enum Role {
     Witness,
     /// It answers, but is not live, or has not heard from members that are.
     CutOff,
@@ -30,7 +30,7 @@ pub(in crate::execute) enum Role {
 
 /// The state of a node, as one member sees it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::execute) struct Seen {
+pub(crate) struct Seen {
     epoch: Option<i64>,
     /// Its liveness is unexpired, and gossip has not missed it. Gossip is quicker: it takes 4 s.
     pub is_live: Option<bool>,
@@ -45,14 +45,14 @@ type View = BTreeMap<NodeId, Seen>;
 
 /// The members that a poll has asked, and what they have said about all nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::execute) struct RollCall {
+pub(crate) struct RollCall {
     roles: BTreeMap<NodeId, Role>,
     views: BTreeMap<NodeId, View>,
 }
 
 impl RollCall {
     /// Gives each member that was asked its role. One that answers counts as cut off unless it is a witness.
-    pub(in crate::execute) fn new(members: &[&Gateway], replies: &[Reply]) -> Self {
+    pub(crate) fn new(members: &[&Gateway], replies: &[Reply]) -> Self {
         let mut call = Self::default();
         for member in members {
             let own = Vec::from_iter(replies.iter().filter(|reply| reply.gateway == member.sql_address));
@@ -74,49 +74,49 @@ impl RollCall {
         call
     }
 
-    pub(in crate::execute) fn role(&self, member: NodeId) -> Option<Role> {
+    pub(crate) fn role(&self, member: NodeId) -> Option<Role> {
         self.roles.get(&member).copied()
     }
 
-    pub(in crate::execute) fn is_witness(&self, member: NodeId) -> bool {
+    pub(crate) fn is_witness(&self, member: NodeId) -> bool {
         self.role(member) == Some(Role::Witness)
     }
 
-    pub(in crate::execute) fn with_role(&self, role: Role) -> Vec<NodeId> {
+    pub(crate) fn with_role(&self, role: Role) -> Vec<NodeId> {
         self.roles.keys().copied().filter(|member| self.role(*member) == Some(role)).collect()
     }
 
-    pub(in crate::execute) fn count_witnesses(&self) -> usize {
+    pub(crate) fn count_witnesses(&self) -> usize {
         self.with_role(Role::Witness).len()
     }
 
-    pub(in crate::execute) fn has_answered(&self, member: NodeId) -> bool {
+    pub(crate) fn has_answered(&self, member: NodeId) -> bool {
         self.views.contains_key(&member)
     }
 
     /// Returns what the witnesses say about each node. Without a witness, returns what any member says.
-    pub(in crate::execute) fn sightings(&self) -> impl Iterator<Item = (NodeId, &Seen)> {
+    pub(crate) fn sightings(&self) -> impl Iterator<Item = (NodeId, &Seen)> {
         let has_witness = self.count_witnesses() > 0;
         let believed = self.views.iter().filter(move |(member, _)| !has_witness || self.is_witness(**member));
         believed.flat_map(|(_, view)| view).map(|(node, seen)| (*node, seen))
     }
 
     /// Returns the unmarked nodes that any of the [`sightings`](Self::sightings) shows as not live.
-    pub(in crate::execute) fn down_members(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn down_members(&self) -> BTreeSet<NodeId> {
         let down =
             self.sightings().filter(|(_, seen)| seen.is_marked == Some(false) && seen.is_live == Some(false));
         down.map(|(node, _)| node).collect()
     }
 
     /// Returns `true` if one witness sees a node live, and another does not.
-    pub(in crate::execute) fn do_witnesses_disagree(&self) -> bool {
+    pub(crate) fn do_witnesses_disagree(&self) -> bool {
         let down = self.down_members();
         self.sightings().any(|(node, seen)| seen.is_live == Some(true) && down.contains(&node))
     }
 
     /// Returns `true` if most members are witnesses, each of them sees `lost` alone down, and no answer sees
     /// it live. `others` are all members but `lost`.
-    pub(in crate::execute) fn proves_sole_loss(&self, lost: NodeId, others: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn proves_sole_loss(&self, lost: NodeId, others: &BTreeSet<NodeId>) -> bool {
         let has_majority = 2 * self.count_witnesses() > others.len() + 1;
 
         let agrees = |(member, view): (&NodeId, &View)| {
@@ -133,14 +133,14 @@ impl RollCall {
 
     /// Returns `true` unless the members that answer both times report the same nodes, epochs, liveness and
     /// marks.
-    pub(in crate::execute) fn has_changed_since(&self, earlier: &Self) -> bool {
+    pub(crate) fn has_changed_since(&self, earlier: &Self) -> bool {
         let pairs = self.views.iter().filter_map(|(member, view)| Some((view, earlier.views.get(member)?)));
         let mut pairs = pairs.peekable();
         pairs.peek().is_none() || pairs.any(|(view, earlier_view)| view != earlier_view)
     }
 }
 
-pub(in crate::execute) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway>) -> Vec<(Address, Query)> {
+pub(crate) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway>) -> Vec<(Address, Query)> {
     let mut asks = Vec::new();
     for member in members {
         asks.extend(QUERIES.map(|query| (member.sql_address.clone(), query)));

@@ -1,22 +1,33 @@
-//! Observes the cluster and its hosts through the ports.
+//! Reads the cluster, its hosts and the row counts of its replicas through the ports. It changes nothing.
 
+mod awaited;
+pub(crate) mod calls;
+pub(crate) mod compare;
 mod error;
 mod gateways;
 mod hosts;
+pub(crate) mod inputs;
+pub(crate) mod reach;
+mod seeds;
+mod survey;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+pub use self::awaited::Awaited;
+use self::calls::{follow_up_query, reply_if_supported};
+pub use self::compare::Compare;
 pub use self::error::ObserveError;
 use self::gateways::{AvoidedGateways, Primary, choose_primary, greet_seeds, other_gateways};
 pub use self::hosts::observe_hosts;
+pub use self::inputs::{Caller, check_for_plan};
+use self::seeds::Turns;
+pub use self::seeds::{SeedAnswers, SeedRules};
+pub use self::survey::survey;
 use crate::details::Details;
-use crate::execute::io::awaited::Awaited;
-use crate::execute::io::perform::{follow_up_query, reply_if_supported};
-use crate::execute::io::seeds::{SeedRules, Turns};
-use crate::execute::members::roll_call::{self, RollCall};
+use crate::observation::roll_call::{self, RollCall};
 use crate::observation::{Observation, Reply, full_survey, view_survey};
 use crate::ports::{CertificateControl, FactSource, NodeLifecycle, PortError, PortErrorKind, Ports};
 use crate::request::{Inventory, Request};
@@ -110,14 +121,14 @@ pub async fn observe_by_sql(
 
     let mut greetings = greet_seeds(facts, rules, &avoided);
     let primary = choose_primary(&mut greetings, rules).await?;
-    let survey = survey(facts, rules, &avoided, primary, other_views_wanted(request));
-    Ok(greetings.keep_open_during(survey).await)
+    let reading = read_through(facts, rules, &avoided, primary, other_views_wanted(request));
+    Ok(greetings.keep_open_during(reading).await)
 }
 
 /// Reads everything that SQL shows through `primary`, the seed that was chosen as the gateway. As a
 /// cross-check, asks up to `views_wanted` other nodes for their view: the cluster id and the liveness of all
 /// nodes.
-async fn survey(
+async fn read_through(
     facts: &dyn FactSource,
     rules: &SeedRules,
     avoided: &AvoidedGateways,

@@ -87,7 +87,7 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     peers.into_iter().chain(facts.peer_listeners()).filter_map(Address::dns_name).collect()
 }
 
-pub(super) async fn connect_from(
+pub(crate) async fn connect_from(
     lifecycle: &dyn NodeLifecycle,
     host: &HostName,
     to: &[(Service, Address)],

@@ -24,10 +24,10 @@ const PAUSE: SignedDuration = SignedDuration::from_secs(1);
 
 /// The batches that the journal has yet to get.
 #[derive(Clone, Default)]
-pub(super) struct Outbox(Arc<Mutex<Vec<EqualRanges>>>);
+pub(crate) struct Outbox(Arc<Mutex<Vec<EqualRanges>>>);
 
 impl Outbox {
-    pub(super) fn take(&self) -> Vec<EqualRanges> {
+    pub(crate) fn take(&self) -> Vec<EqualRanges> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -36,7 +36,7 @@ impl Outbox {
     }
 }
 
-pub(super) struct Keeper {
+pub(crate) struct Keeper {
     earlier: GoodCounts,
     outbox: Outbox,
     /// The ranges as they were when the current pass began.
@@ -50,7 +50,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    pub(super) fn new(earlier: GoodCounts, outbox: Outbox) -> Self {
+    pub(crate) fn new(earlier: GoodCounts, outbox: Outbox) -> Self {
         Self {
             earlier,
             outbox,

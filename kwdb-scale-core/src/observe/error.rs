@@ -1,6 +1,6 @@
 //! Words the failures of all seeds as one error.
 
-use crate::execute::io::seeds::SeedRules;
+use crate::observe::seeds::SeedRules;
 use crate::ports::{PortError, PortErrorKind};
 use crate::topology::Address;
 
