@@ -6,7 +6,7 @@
 
 use std::num::NonZeroU32;
 
-use crate::assess::{Change, copies_series};
+use crate::assess::{Membership, copies_series};
 use crate::comparison::series_ranges;
 use crate::observation::Observation;
 use crate::request::Request;
@@ -19,7 +19,7 @@ pub(crate) const AT_ONCE_CHECK: &str = "nodes-at-once";
 const WITNESSES: usize = 2;
 
 /// Returns how many nodes may join or leave together, if `change` has more than that.
-pub(super) fn exceeded_limit(obs: &Observation, change: &Change) -> Option<usize> {
+pub(super) fn exceeded_limit(obs: &Observation, change: &Membership) -> Option<usize> {
     if !Capabilities::of(obs.version().known().copied()).counts_rows || !copies_series(obs, change) {
         return None;
     }
@@ -31,7 +31,7 @@ pub(super) fn exceeded_limit(obs: &Observation, change: &Change) -> Option<usize
 }
 
 /// Returns the size of the batches into which the planner splits `change`, if it does.
-pub(crate) fn most_at_once(obs: &Observation, request: &Request, change: &Change) -> Option<usize> {
+pub(crate) fn most_at_once(obs: &Observation, request: &Request, change: &Membership) -> Option<usize> {
     // A repair must not wait, and the nodes of a take-over are marked already.
     if request.operation.is_repair() || request.takes_over() || request.accepts(AT_ONCE_CHECK) {
         return None;
@@ -41,7 +41,7 @@ pub(crate) fn most_at_once(obs: &Observation, request: &Request, change: &Change
 
 /// Returns a request for the same `change` whose nodes leave in batches that are small enough. Returns `None` if
 /// `request` needs no such change.
-pub(super) fn in_batches(obs: &Observation, request: &Request, change: &Change) -> Option<Request> {
+pub(super) fn in_batches(obs: &Observation, request: &Request, change: &Membership) -> Option<Request> {
     let limit = most_at_once(obs, request, change)?;
     let asked = request.at_a_time(change.remove.len());
     let needs_rounds =

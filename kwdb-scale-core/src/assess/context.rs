@@ -17,7 +17,7 @@ use crate::topology::{HostName, Locality, NodeClass, NodeId, StartMode, StoreId}
 
 use super::flow::{Flow, Members, table_factors};
 use super::layout::{Layout, Member};
-use super::{Change, Disks, leaving_first};
+use super::{Disks, Membership, leaving_first};
 
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
@@ -30,7 +30,7 @@ pub(crate) struct Context<'a> {
     pub(crate) request: &'a Request,
     pub(crate) policy: &'a Policy,
     /// The hosts that join and the nodes that leave, resolved from the request.
-    pub(crate) change: &'a Change,
+    pub(crate) change: &'a Membership,
     pub(crate) zones: Fact<ZoneSet>,
     /// Health of all ranges, for the current number of members.
     pub(crate) health: Fact<RangeHealth>,
@@ -60,7 +60,7 @@ impl<'a> Context<'a> {
         details: &'a Details,
         request: &'a Request,
         policy: &'a Policy,
-        change: &'a Change,
+        change: &'a Membership,
     ) -> Self {
         let leaves = |n: &Node| change.remove.contains(&n.id);
         let leaving_in_first_round = leaving_first(request, &change.remove.iter().copied().collect());

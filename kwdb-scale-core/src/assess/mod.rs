@@ -1,6 +1,6 @@
 //! The checks that run before a membership change. They report refusals, warnings and information.
 //!
-//! [`resolve`] turns a request into a [`Change`] of membership, and [`assess_with`] runs every [`Check`] of
+//! [`resolve`] turns a request into a [`Membership`] of membership, and [`assess_with`] runs every [`Check`] of
 //! the [`catalogue`] on it. Both are pure: the same observation, request and policy give the same findings in
 //! the same order.
 
@@ -84,7 +84,7 @@ impl fmt::Display for OperationKind {
 
 /// The hosts that join and the nodes that leave, resolved from a request and an observation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Change {
+pub struct Membership {
     /// The kind, derived from `add` and `remove`.
     pub kind: OperationKind,
     /// Hosts on which nodes are started, in the order of joining.
@@ -93,7 +93,7 @@ pub struct Change {
     pub remove: Vec<NodeId>,
 }
 
-impl Change {
+impl Membership {
     /// Creates a change and derives its kind.
     pub fn new(add: Vec<HostName>, mut remove: Vec<NodeId>) -> Self {
         remove.sort_unstable();
@@ -133,7 +133,7 @@ impl Change {
 #[non_exhaustive]
 pub struct Assessment {
     /// The change.
-    pub change: Change,
+    pub change: Membership,
     /// Permanent refusals first, then other refusals, warnings and information. Each group is in the order of
     /// the catalogue.
     pub findings: Vec<Finding>,
@@ -199,8 +199,8 @@ pub(crate) fn run_checks(
     let (mut change, mut all) = match when {
         // Skip resolving the request: the host may have the address of a dead node that the operation
         // replaces.
-        When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
-        When::Copy => (Change::as_named(&request.operation), Vec::new()),
+        When::Installed => (Membership::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
+        When::Copy => (Membership::as_named(&request.operation), Vec::new()),
         _ => resolve::resolve_with_details(obs, details, request),
     };
     // A plan keeps its order, even if an earlier release has made it.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::batches::in_batches;
 use super::remedy::{AWAIT_REPAIR, cure_for_empty};
-use super::{Change, Choice, Finding, Remedy, Retry, Severity};
+use super::{Choice, Finding, Membership, Remedy, Retry, Severity};
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
@@ -24,7 +24,7 @@ pub(super) const ALREADY: &str = "already-so";
 ///
 /// The findings belong to the checks `targets-known` and `hosts-known` (refusals) and `already-so`
 /// (information). If there is a refusal, the change must not be carried out.
-pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
+pub fn resolve(obs: &Observation, request: &Request) -> (Membership, Vec<Finding>) {
     resolve_with_details(obs, &Details::default(), &as_repair_if_needed(request, obs))
 }
 
@@ -71,7 +71,7 @@ pub(super) fn resolve_with_details(
     obs: &Observation,
     details: &Details,
     request: &Request,
-) -> (Change, Vec<Finding>) {
+) -> (Membership, Vec<Finding>) {
     let mut resolver = Resolver {
         obs,
         details,
@@ -92,19 +92,21 @@ pub(super) fn resolve_with_details(
             None,
             Retry::NeedsPerson,
         );
-        return (Change::new(Vec::new(), Vec::new()), resolver.findings);
+        return (Membership::new(Vec::new(), Vec::new()), resolver.findings);
     }
 
     let change = resolve_goal(&mut resolver, &request.operation);
     (change, resolver.findings)
 }
 
-fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
+fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Membership {
     match goal {
-        Goal::ScaleOut { hosts } => Change::new(resolver.hosts_to_add(hosts, DeadMember::Refuse), Vec::new()),
-        Goal::ScaleIn { nodes } => Change::new(Vec::new(), resolver.nodes_to_remove(nodes)),
+        Goal::ScaleOut { hosts } => {
+            Membership::new(resolver.hosts_to_add(hosts, DeadMember::Refuse), Vec::new())
+        }
+        Goal::ScaleIn { nodes } => Membership::new(Vec::new(), resolver.nodes_to_remove(nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
-            let change = Change::new(
+            let change = Membership::new(
                 resolver.hosts_to_add(hosts, DeadMember::Refuse),
                 resolver.nodes_to_remove(nodes),
             );
@@ -112,12 +114,12 @@ fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
             resolver.refuse_self_replacement(hosts, &change.remove);
             change
         }
-        Goal::ScaleInGone { nodes } => Change::new(Vec::new(), resolver.nodes_to_remove(nodes)),
+        Goal::ScaleInGone { nodes } => Membership::new(Vec::new(), resolver.nodes_to_remove(nodes)),
         Goal::ReplaceGone { nodes, hosts } => {
             let remove = resolver.nodes_to_remove(nodes);
             // The new machine may have the address of a dead one.
             resolver.gone.clone_from(&remove);
-            let change = Change::new(resolver.hosts_to_add(hosts, DeadMember::Refuse), remove);
+            let change = Membership::new(resolver.hosts_to_add(hosts, DeadMember::Refuse), remove);
             resolver.require_nodes_and_hosts(nodes, hosts);
             change
         }
@@ -460,7 +462,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the change that adds the missing hosts of `members`, and removes the nodes of all other hosts.
-    fn change_to_reach(&mut self, members: &[HostName]) -> Change {
+    fn change_to_reach(&mut self, members: &[HostName]) -> Membership {
         let add = self.hosts_to_add(members, DeadMember::Accept);
         // A member list is expected to name existing members, so do not report them.
         self.findings.retain(|finding| finding.check != ALREADY);
@@ -488,7 +490,7 @@ impl<'a> Resolver<'a> {
                 }
             }
         }
-        Change::new(add, remove)
+        Membership::new(add, remove)
     }
 }
 

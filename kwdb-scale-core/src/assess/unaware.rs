@@ -2,7 +2,7 @@
 //!
 //! See [`unaware`] for such members. Every new node is one of them.
 
-use super::Change;
+use super::Membership;
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::Observation;
@@ -12,7 +12,7 @@ use crate::topology::NodeId;
 
 /// Returns `true` if the plan of a repair lowers `server.time_until_store_dead`, because it would wait for
 /// that.
-pub(crate) fn lowers_dead_time(obs: &Observation, change: &Change) -> bool {
+pub(crate) fn lowers_dead_time(obs: &Observation, change: &Membership) -> bool {
     let would_wait = !unaware(obs, &change.remove).is_empty() || may_wait_for_new_node(obs, change);
     (would_wait || !barring_marks(obs).is_empty()) && is_dead_time_high(obs)
 }
@@ -21,7 +21,7 @@ pub(crate) fn lowers_dead_time(obs: &Observation, change: &Change) -> bool {
 ///
 /// That takes more than three replicas. KWDB does not rebalance a range with two live ones, so the new node
 /// gets it only in exchange for the dead store (`RebalanceTarget`, allocator.go).
-pub(crate) fn may_wait_for_new_node(obs: &Observation, change: &Change) -> bool {
+pub(crate) fn may_wait_for_new_node(obs: &Observation, change: &Membership) -> bool {
     let members = obs.counted_members() + change.add.len();
     !change.add.is_empty() && may_any_zone(obs, |factor| needed(factor, members) > 3)
 }

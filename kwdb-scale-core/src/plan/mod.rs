@@ -27,7 +27,7 @@ pub use diff::diff;
 pub use fingerprint::{Drift, Fingerprint, NodePrint, ZonePrint};
 pub use planner::{Refusal, gateways, plan_assessed, plan_with};
 
-use crate::assess::{Change, Finding, OperationKind};
+use crate::assess::{Finding, Membership, OperationKind};
 use crate::canonical;
 use crate::hook::Hook;
 use crate::installation::Installation;
@@ -51,7 +51,7 @@ pub struct Plan {
     /// The request.
     pub request: Request,
     /// The hosts that join and the nodes that leave to fulfill the request.
-    pub change: Change,
+    pub change: Membership,
     /// Thresholds and waits.
     pub policy: Policy,
     /// The warnings and notes of the checks. A plan never holds a refusal.

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::assess::{
-    Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess_with, enables_unit,
-    for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time, most_at_once, rounds,
-    switches_rebalance_off, switches_repair_on,
+    Assessment, Finding, Membership, OldDataOf, OperationKind, Retry, Round, Severity, assess_with,
+    enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time,
+    most_at_once, rounds, switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
 use crate::fact::Fact;
@@ -135,7 +135,7 @@ fn build_plan(
     observation: &Observation,
     request: &Request,
     policy: &Policy,
-    change: Change,
+    change: Membership,
     findings: &[Finding],
     time_budget: Option<String>,
 ) -> Result<Plan, String> {
@@ -186,7 +186,7 @@ fn build_plan(
     })
 }
 
-fn count_members_after(observation: &Observation, change: &Change) -> usize {
+fn count_members_after(observation: &Observation, change: &Membership) -> usize {
     // A node that was left drained is already not counted, so do not subtract it.
     let leaving = change.remove.iter().filter_map(|id| observation.nodes.get(id));
     let counted = leaving.filter(|node| node.decommissioning == Fact::Known(false)).count();
@@ -281,7 +281,7 @@ fn leaving_node(
     node: &Node,
     hosts: &HostMap<'_>,
     request: &Request,
-    change: &Change,
+    change: &Membership,
 ) -> Result<Leaving, String> {
     let address = require_known(&node.address, "address")?;
     // If a new node joins on the dead node's host, the host now belongs to the new node.
@@ -314,7 +314,7 @@ struct JoinCandidates<'a> {
 }
 
 impl<'a> JoinCandidates<'a> {
-    fn new(gateways: &'a [Gateway], change: &Change) -> Self {
+    fn new(gateways: &'a [Gateway], change: &Membership) -> Self {
         let (mut leave_later, stay): (Vec<_>, Vec<_>) =
             gateways.iter().partition(|gateway| change.remove.contains(&gateway.node));
         leave_later.sort_by_key(|gateway| gateway.node);
@@ -380,7 +380,7 @@ fn repair_steps(nodes: &[NodeId], request: &Request, lowers_dead_time: bool) -> 
 fn plan_steps(
     observation: &Observation,
     request: &Request,
-    change: &Change,
+    change: &Membership,
     mode: &StartMode,
     gateways: &[Gateway],
     leaving: &[Leaving],
@@ -455,7 +455,7 @@ fn setting_changes(
 fn membership_steps(
     observation: &Observation,
     request: &Request,
-    change: &Change,
+    change: &Membership,
     mode: &StartMode,
     gateways: &[Gateway],
     leaving: &[Leaving],
@@ -525,7 +525,7 @@ fn membership_steps(
 fn issuer_fingerprint(
     observation: &Observation,
     request: &Request,
-    change: &Change,
+    change: &Membership,
 ) -> Result<Option<String>, String> {
     // `is_present` means that the request expects the hosts to have their certificates already.
     if request.options.certificates.is_present() || change.add.is_empty() {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan, Review, ReviewRequest};
-use kwdb_scale_core::assess::{Change as Resolved, Choice, Finding, OperationKind, Remedy};
+use kwdb_scale_core::assess::{Choice, Finding, Membership, OperationKind, Remedy};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
 use kwdb_scale_core::schema::ReadError;
@@ -21,15 +21,14 @@ use crate::screen::suggested_commands::{self, TypedFlags, command, commands};
 use crate::screen::suggested_options::with_options;
 use crate::screen::{self, Checked, Names, cluster_name};
 use crate::terminal::Ui;
-use crate::terminal::text::quoted;
-use crate::terminal::text::render_to_fit;
+use crate::terminal::text::{quoted, render_to_fit};
 
 /// The output of `check --format json`, and of `plan --format json` after a refusal.
 #[derive(Debug, Serialize)]
 struct Report<'a> {
     schema: &'static str,
     refused: bool,
-    change: &'a Resolved,
+    change: &'a Membership,
     findings: &'a [Finding],
     /// Commands that may resolve the findings, ready to paste into a shell.
     commands: &'a [String],

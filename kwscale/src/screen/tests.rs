@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale_core::assess::{Change, Finding, Severity};
+use kwdb_scale_core::assess::{Finding, Membership, Severity};
 use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::execute::journal::decode;
 use kwdb_scale_core::fact::Fact;
@@ -209,7 +209,7 @@ fn findings_of_removing_three_of_five_nodes() -> Vec<Finding> {
 
 fn refusal_text(findings: &[Finding], size: Size) -> String {
     let names = Names::of_plan(&a_plan("lab/plan-scale-in.json"));
-    let change = Change::new(Vec::new(), vec![NodeId(3), NodeId(4), NodeId(5)]);
+    let change = Membership::new(Vec::new(), vec![NodeId(3), NodeId(4), NodeId(5)]);
     let title = change.summary(|id| names.of_node(*id));
 
     let commands = ["kwscale plan replace n4 --with n7 --cluster orders.toml".to_owned()];

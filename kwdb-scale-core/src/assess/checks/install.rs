@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::service::{mounts_segments, running_unit};
 use super::subjects::{is_installed_by, joining_machines};
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
-use crate::assess::{Change, Context, Severity};
+use crate::assess::{Context, Membership, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Machine, Owner, StoreFacts, System};
 use crate::observation::{HostMap, Observation};
@@ -31,7 +31,7 @@ fn os_release(facts: &HostFacts) -> Option<String> {
 pub(crate) fn models<'a>(
     hosts: &HostMap<'a>,
     request: &Request,
-    change: &Change,
+    change: &Membership,
     new: &HostFacts,
 ) -> Result<Vec<&'a HostName>, (String, String)> {
     check_host_allows_install(new)?;
@@ -73,7 +73,7 @@ fn check_host_allows_install(new: &HostFacts) -> Result<(), (String, String)> {
 fn candidate_models<'a>(
     hosts: &HostMap<'a>,
     request: &Request,
-    change: &Change,
+    change: &Membership,
 ) -> Result<Vec<&'a HostName>, (String, String)> {
     let (leaving, mut members): (Vec<_>, Vec<_>) =
         hosts.observation.of_class(NodeClass::Member).partition(|node| change.remove.contains(&node.id));

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When, balances_series, truncated_list};
-use crate::assess::{Change, Context, Remedy, Severity};
+use crate::assess::{Context, Membership, Remedy, Severity};
 use crate::comparison::{
     self, CRASH_CHECK, Comparison, Effort, FailedCount, NoRewrite, ShortReplica, describe_failures,
     describe_loss, describe_suspicion, list_tables, may_cache_ranges, name_tables,
@@ -26,7 +26,7 @@ const START_MEMBERS: &str =
     "first start the members that are down, because they may have the best copy, and compare again";
 
 /// Returns `true` if a change can make KWDB copy a time-series range.
-pub(crate) fn copies_series(obs: &Observation, change: &Change) -> bool {
+pub(crate) fn copies_series(obs: &Observation, change: &Membership) -> bool {
     if obs.start_mode() == Fact::Known(StartMode::SingleReplica) {
         return false;
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::projection::Projection;
 use super::{Round, rounds};
-use crate::assess::{Change, Check, Context, Finding, Severity, When, catalogue};
+use crate::assess::{Check, Context, Finding, Membership, Severity, When, catalogue};
 use crate::request::{Goal, NodeRef};
 
 const ONLY_BETWEEN: &str = "this was found only for a round, and not for the change as a whole";
@@ -40,7 +40,7 @@ impl RoundFindings {
         let mut request = whole.request.clone();
         for (round, number) in rounds.iter().zip(1..) {
             request.operation = goal_of(round);
-            let change = Change::new(round.join.clone(), round.leave.clone());
+            let change = Membership::new(round.join.clone(), round.leave.clone());
             let cx = projection.context(whole, &request, &change);
             for check in &due {
                 findings.record(check, number, check.run(&cx));

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub(super) use findings::RoundFindings;
 pub(super) use pairs::pair_by_locality;
 
-use super::Change;
+use super::Membership;
 use crate::request::Request;
 use crate::topology::{HostName, NodeId};
 
@@ -29,7 +29,7 @@ pub(crate) struct Round {
 /// Normally all hosts join in the first round, because nodes that leave later would otherwise receive data
 /// only to pass it on. In a one-by-one replacement, each round has as many hosts as nodes, until one of the
 /// two lists is exhausted.
-pub(crate) fn rounds(request: &Request, change: &Change) -> Vec<Round> {
+pub(crate) fn rounds(request: &Request, change: &Membership) -> Vec<Round> {
     let at_a_time = request.at_a_time(change.remove.len());
     let hosts_per_round = if request.operation.is_one_by_one() { at_a_time } else { change.add.len().max(1) };
 
@@ -72,7 +72,7 @@ mod tests {
         let options = Options { batch, ..Options::default() };
         let request = Request { operation, inventory: Inventory::default(), options };
         let hosts = hosts.iter().map(|h| HostName::new(*h)).collect();
-        let change = Change::new(hosts, nodes.iter().map(|n| NodeId(*n)).collect());
+        let change = Membership::new(hosts, nodes.iter().map(|n| NodeId(*n)).collect());
         rounds(&request, &change).iter().map(|r| (r.join.len(), r.leave.len())).collect()
     }
 

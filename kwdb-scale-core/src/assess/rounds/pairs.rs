@@ -4,14 +4,14 @@
 //! host joins, which can take days.
 
 use crate::assess::layout::{Tier, common_tiers};
-use crate::assess::{Change, Member};
+use crate::assess::{Member, Membership};
 use crate::observation::Observation;
 use crate::request::Request;
 use crate::topology::{Locality, NodeClass, NodeId};
 
 /// Orders the hosts of `change` so that each joins in the round of the node whose locality is closest to its own.
 /// Hosts that are equally close keep their order.
-pub(in crate::assess) fn pair_by_locality(obs: &Observation, request: &Request, change: &mut Change) {
+pub(in crate::assess) fn pair_by_locality(obs: &Observation, request: &Request, change: &mut Membership) {
     let hosts = Member::list(obs, [], &change.add).into_iter().map(|(_, locality)| tiers_of(locality));
     let mut pairs = Pairs {
         obs,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Round;
 use super::placement::{Gain, Moves};
-use crate::assess::{Change, Context, OldDataOf};
+use crate::assess::{Context, Membership, OldDataOf};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, FileSystem, HostFacts, Space, StoreContent};
 use crate::observation::{Node, Observation, Store};
@@ -27,7 +27,7 @@ impl Projection {
         &'a self,
         whole: &Context<'a>,
         request: &'a Request,
-        change: &'a Change,
+        change: &'a Membership,
     ) -> Context<'a> {
         let mut cx = Context::new(&self.obs, whole.details, request, whole.policy, change);
         cx.newcomers.clone_from(&self.newcomers);
@@ -39,7 +39,7 @@ impl Projection {
     pub(super) fn carry_out(&mut self, round: &Round, whole: &Context<'_>) {
         let joined = Vec::from_iter(round.join.iter().filter_map(|host| self.start_node(host, whole)));
 
-        let removal = Change::new(Vec::new(), round.leave.clone());
+        let removal = Membership::new(Vec::new(), round.leave.clone());
         let moves = Moves::predict(&self.context(whole, whole.request, &removal), &joined);
 
         if let Fact::Known(ranges) = &mut self.obs.ranges {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use jiff::Timestamp;
-use kwdb_scale_core::assess::{Change, OperationKind};
+use kwdb_scale_core::assess::{Membership, OperationKind};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Observation, Reply};
 use kwdb_scale_core::plan::{
@@ -333,7 +333,7 @@ fn world(
         id: String::new(),
         cluster_id: ClusterId::new(CLUSTER),
         request: Request { operation, inventory: inventory(1..=8), options },
-        change: Change { kind, add: add.iter().copied().map(host).collect(), remove: nodes(remove) },
+        change: Membership { kind, add: add.iter().copied().map(host).collect(), remove: nodes(remove) },
         policy: Policy::default(),
         findings: Vec::new(),
         fingerprint: Fingerprint {

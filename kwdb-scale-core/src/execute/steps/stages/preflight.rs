@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::rows;
-use crate::assess::{Change, Finding, When, copies_series};
+use crate::assess::{Finding, Membership, When, copies_series};
 use crate::comparison;
 use crate::details::Details;
 use crate::execute::event::Look;
@@ -250,7 +250,7 @@ fn changes_in_old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
     lines
 }
 
-fn describe_change(change: &Change) -> String {
+fn describe_change(change: &Membership) -> String {
     let add: Vec<String> = change.add.iter().map(ToString::to_string).collect();
     let remove: Vec<String> = change.remove.iter().map(|n| n.0.to_string()).collect();
     format!("{} (add [{}], remove [{}])", change.kind, add.join(", "), remove.join(", "))

@@ -74,8 +74,8 @@ fn refusals_to_make_certificates(ca: AuthorityFacts, method: Certificates) -> Ve
 /// The CA is on host h1. Each case changes one fact about it, and has the expected refusal, if any.
 #[test]
 fn refuses_to_make_certificates_with_an_unusable_ca_key() {
-    type Change = fn(&mut AuthorityFacts);
-    let cases: [(Change, Option<&str>); 4] = [
+    type Membership = fn(&mut AuthorityFacts);
+    let cases: [(Membership, Option<&str>); 4] = [
         (|_| {}, ACCEPTED),
         (|ca| ca.key = Some(Fact::Known(KeyMatch::Differs)), Some("its key does not match its certificate")),
         (|ca| ca.key = Some(Fact::Known(KeyMatch::NoKey)), Some("not a PEM private key")),

@@ -16,8 +16,8 @@ const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
 
 #[test]
 fn refuses_a_new_host_with_unusable_certificates() {
-    type Change = fn(&mut CertificateDirectory);
-    let cases: [(Change, &str); 9] = [
+    type Membership = fn(&mut CertificateDirectory);
+    let cases: [(Membership, &str); 9] = [
         (|dir| dir.files.retain(|f| f.name != "node.crt"), "there is no /etc/kaiwudb/certs/node.crt"),
         (|dir| dir.files.retain(|f| f.name != "node.key"), "there is no /etc/kaiwudb/certs/node.key"),
         (
@@ -249,8 +249,8 @@ fn reports_a_key_that_could_not_be_compared_with_its_certificate() {
 
 #[test]
 fn an_unusable_root_client_certificate_causes_exactly_one_warning() {
-    type Change = fn(&mut CertificateDirectory);
-    let cases: [(Change, &str); 4] = [
+    type Membership = fn(&mut CertificateDirectory);
+    let cases: [(Membership, &str); 4] = [
         (|dir| certificate_of(dir, "client.root.crt").issuer = "CN=Else".into(), "but by CN=Else"),
         (
             |dir| certificate_of(dir, "client.root.crt").not_after = jiff::Timestamp::UNIX_EPOCH,

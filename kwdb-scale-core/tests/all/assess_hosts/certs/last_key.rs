@@ -414,8 +414,8 @@ fn a_verified_ca_key_on_the_operators_machine_counts_as_a_copy() {
 /// facts, and has the words of the refusal.
 #[test]
 fn an_unverified_ca_key_on_the_operators_machine_is_no_copy() {
-    type Change = fn(&mut AuthorityFacts);
-    let cases: [(Change, &str); 5] = [
+    type Membership = fn(&mut AuthorityFacts);
+    let cases: [(Membership, &str); 5] = [
         (|ca| ca.can_sign = Fact::Known(false), "cannot be read on the operator's machine"),
         (|ca| ca.key = Some(Fact::Known(KeyMatch::Differs)), "its key does not match its certificate"),
         (|ca| ca.key = Some(Fact::unknown("the host has no openssl")), "the host has no openssl"),
