@@ -116,7 +116,9 @@
 pub mod assess;
 pub mod canonical;
 pub mod certificate;
+pub mod change;
 pub mod comparison;
+pub mod cure;
 pub mod details;
 pub mod diagnosis;
 #[doc(hidden)]
@@ -146,7 +148,7 @@ pub mod shrinking;
 pub mod sighting;
 pub mod start_command;
 pub mod statement;
-pub mod stored;
+mod stored;
 #[cfg(test)]
 mod testing;
 pub mod topology;

@@ -4,13 +4,13 @@ use std::fmt;
 use std::ops::Deref;
 
 use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::cure::Cure;
 use crate::spec::SpecError;
 
 /// An error from a call on a cluster. The cluster was not changed, except by a

@@ -287,10 +287,8 @@ mod rewrite;
 
 mod access;
 mod admission;
-mod change;
 mod cluster;
 pub mod controller;
-mod cure;
 mod doubted_ranges;
 mod draft;
 mod error;
@@ -328,15 +326,15 @@ pub mod ssh {
 pub use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
 
 pub use builder::ClusterBuilder;
-pub use change::Change;
 pub use cluster::Cluster;
-pub use cure::Cure;
 pub use draft::Draft;
 pub use error::{Error, ErrorReason, Refusal};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Risk, Severity, risks};
+pub use kwdb_scale_core::change::Change;
 pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, ShortReplica};
+pub use kwdb_scale_core::cure::Cure;
 pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;

@@ -1,12 +1,15 @@
 //! Plans and their approval.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
 
+use kwdb_scale_core::assess::Risk;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError, check as check_plan};
 
 use crate::error::Error;
+use crate::spec::SpecError;
 
 /// A fully planned membership change that has not been started.
 ///
@@ -106,4 +109,12 @@ pub(crate) fn validate_plan(plan: &CorePlan, observation: Option<&Observation>) 
         return Ok(());
     }
     Err(Error::Unsound { plan: plan.id.clone(), violations })
+}
+
+/// Fails if one of `names` is no risk that can be accepted.
+pub(crate) fn must_be_acceptable(names: &BTreeSet<String>) -> Result<(), Error> {
+    for name in names {
+        Risk::named(name).map_err(|error| Error::Spec(SpecError::new(None, error.to_string())))?;
+    }
+    Ok(())
 }

@@ -5,4 +5,4 @@
 
 mod request;
 
-pub use request::StoredChange;
+pub(crate) use request::StoredChange;

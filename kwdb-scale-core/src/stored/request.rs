@@ -14,7 +14,7 @@ use crate::topology::HostName;
 
 /// A goal and its options, in the form that they have in JSON.
 #[derive(Debug, Deserialize, Serialize)]
-pub struct StoredChange {
+pub(crate) struct StoredChange {
     goal: StoredGoal,
     #[serde(default)]
     options: OuterOptions,
@@ -88,7 +88,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 impl StoredChange {
     /// Creates the stored form.
-    pub fn new(goal: Goal, options: Options) -> Self {
+    pub(crate) fn new(goal: Goal, options: Options) -> Self {
         let (options, wrapped) = split(options);
 
         let mut goal = StoredGoal::from(goal);
@@ -99,7 +99,7 @@ impl StoredChange {
     }
 
     /// Returns the goal and the options.
-    pub fn into_parts(self) -> (Goal, Options) {
+    pub(crate) fn into_parts(self) -> (Goal, Options) {
         let (goal, wrapped) = self.goal.unwrap_options();
         (goal, join(self.options, wrapped))
     }

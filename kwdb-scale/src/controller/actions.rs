@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::observation::HostMap;
 use kwdb_scale_core::ports::LockGuard;
@@ -13,9 +14,8 @@ use super::appraisal::Appraisal;
 use super::machine::Route;
 use super::memory::only_death;
 use super::reader::inspect;
-use super::repair::{Loss, Repair};
-use super::{Alert, Controller, repair, service};
-use crate::change::Change;
+use super::repair::{self, Loss, Repair};
+use super::{Alert, Controller, service};
 use crate::error::{Error, ErrorReason};
 use crate::history::Past;
 use crate::history::initiator::{CONTROLLER, CONTROLLER_WITHOUT_FENCE};

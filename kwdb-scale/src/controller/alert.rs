@@ -3,12 +3,12 @@
 use std::error::Error as _;
 use std::fmt;
 
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::{Decision, Objection};
-use crate::cure::Cure;
 use crate::error::{Error, ErrorReason};
 
 /// A cause that needs a person. `Display` says what has happened and what to do.

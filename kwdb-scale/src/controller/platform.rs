@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kwdb_scale_core::assess::Risk;
+use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::request::{OldData, Options, ShortReplicas};
 use kwdb_scale_core::topology::HostName;
 
 use super::Report;
-use crate::change::Change;
 use crate::status::NodeStatus;
 
 /// The service behind a [`Controller`](super::Controller): it knows the desired members, and receives the
@@ -163,7 +163,7 @@ impl Desired {
     /// `replica-rows` and `count-crashed`. To allow another count, [release](Self::released) the token of that crash.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
         let template = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
-        let mut options = Options { old_data: OldData::default(), ..template.options };
+        let mut options = Options { old_data: OldData::default(), ..template.chosen_options().clone() };
         options.accepted.remove(CRASH_CHECK);
         Self { options, ..self }
     }
@@ -189,7 +189,7 @@ impl Desired {
     pub(super) fn with_options(&self, change: Change) -> Change {
         let mut options = self.options.clone();
         // A misspelled risk is an error for any other change, but must not hold a repair back.
-        if change.goal.is_repair() {
+        if change.goal().is_repair() {
             options.accepted = self.accepted_risks().cloned().collect();
         }
         change.options(options)

@@ -1,5 +1,6 @@
 //! Plans the repair of a lost node, and fences its machine.
 
+use kwdb_scale_core::change::Change;
 use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Mismatch, Observation};
@@ -13,7 +14,6 @@ use super::machine::{self, Route};
 use super::memory::deaths;
 use super::service::{self, FENCE_DEADLINE};
 use super::{Alert, Desired, Fence, Objection};
-use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::plan::Plan;

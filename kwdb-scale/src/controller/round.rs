@@ -3,6 +3,7 @@
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
+use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::Crash;
 use kwdb_scale_core::execute::{End, Ledger};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
@@ -13,7 +14,6 @@ use super::decide::crash_alert;
 use super::limits::later;
 use super::memory::{StopByCount, is_of_failed_counts, only_death};
 use super::{Alert, Controller, Decision, Report, Wait};
-use crate::change::Change;
 use crate::error::{Error, ErrorReason};
 use crate::history::KnownCrash;
 use crate::operation::Operation;

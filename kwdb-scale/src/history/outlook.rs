@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kwdb_scale_core::cure::{Cure, name_dead_nodes};
 use kwdb_scale_core::diagnosis::{Adviser, diagnose, group};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::fact::Fact;
@@ -11,7 +12,6 @@ use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 
 use super::{Damaged, History, Overlap, Past, Why, legacy};
-use crate::cure::{Cure, name_dead_nodes};
 
 /// The state of an operation, and the actions that are possible now.
 #[derive(Clone, Debug, Default)]

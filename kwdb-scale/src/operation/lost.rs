@@ -1,11 +1,11 @@
 //! Checks a caller's statement that machines of an unfinished operation are gone.
 
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::NodeRef;
 
-use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::Past;
 

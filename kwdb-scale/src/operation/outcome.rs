@@ -3,11 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::{End, StopReason, Stopped as CoreStopped};
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde_json::{Value, json};
 
-use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::Outlook;
 

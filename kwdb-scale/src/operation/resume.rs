@@ -18,10 +18,10 @@ use super::lost::check_gone;
 use super::spawn::Run;
 use super::start::Configuration;
 use crate::access::expected;
-use crate::change::must_be_acceptable;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history::{self, Past, Revision, Why};
+use crate::plan::must_be_acceptable;
 use crate::review::{CheckInputs, SharedRows};
 
 type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), Error>> + Send + 'a>;
@@ -185,7 +185,7 @@ impl Cluster {
         work: WorkUnderLock<'a>,
     ) -> BoxFuture<'a, Result<Operation, Error>> {
         Box::pin(async move {
-            must_be_acceptable(&options.accepted).map_err(Error::Spec)?;
+            must_be_acceptable(&options.accepted)?;
             let _delays_close = self.0.admission.enter().await?;
             let by = options.by.unwrap_or_else(operator);
             let ledger = past.ledger();

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use kwdb_scale_core::cure::Cure;
+
 use super::handle::Operation;
 use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
-use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::{Past, Why};
 use crate::journals::damage_error;

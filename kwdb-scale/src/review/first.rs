@@ -1,11 +1,11 @@
 //! Finds what must happen before any other change.
 
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use crate::cluster::Cluster;
-use crate::cure::Cure;
 use crate::error::{Error, Refusal};
 use crate::history::Why;
 

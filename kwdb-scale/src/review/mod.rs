@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Assessment, Finding, for_observation};
+use kwdb_scale_core::change::Change;
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Awaited;
@@ -19,12 +21,10 @@ use kwdb_scale_core::plan::plan_assessed;
 use kwdb_scale_core::request::Request;
 use serde_json::{Value, json};
 
-use crate::change::{Change, must_be_acceptable};
 use crate::cluster::Cluster;
-use crate::cure::Cure;
 use crate::error::{Error, Refusal};
 use crate::history::Past;
-use crate::plan::{Plan, validate_plan};
+use crate::plan::{Plan, must_be_acceptable, validate_plan};
 
 pub(crate) use inputs::CheckInputs;
 pub(crate) use request::OnWait;
@@ -179,8 +179,9 @@ impl Cluster {
     }
 
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
-        let Change { goal, mut options } = change;
-        must_be_acceptable(&options.accepted).map_err(Error::Spec)?;
+        let goal = change.goal().clone();
+        let mut options = change.chosen_options().clone();
+        must_be_acceptable(&options.accepted)?;
         options.hooks = self.configured_hooks();
         let request = Request { operation: goal, inventory: self.inventory(), options };
 

@@ -4,10 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::Comparison;
 
 use super::SharedRows;
-use crate::change::Change;
 
 pub(crate) type OnWait<'a> = Box<dyn FnMut(&[Finding]) + Send + 'a>;
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use kwdb_scale_core::assess::{Retry, Severity};
+use kwdb_scale_core::change::Change;
 use kwdb_scale_core::execute::{Act, ActResult, Cancel, End, Progress, Record, StopReason};
 use kwdb_scale_core::observation::Service;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::request::{Certificates, Finish, NodeRef, OldData, Pace, Redistribution};
 use kwdb_scale_core::rows::RangeKind;
-use kwdb_scale_core::stored::StoredChange;
 use kwdb_scale_core::topology::NodeClass;
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ fn schema_variants(name: &str, pointer: &str) -> BTreeSet<String> {
 
 /// The stored form of a goal is private, so its variants come from the error about an unknown one.
 fn stored_goals() -> BTreeSet<String> {
-    let error = serde_json::from_value::<StoredChange>(json!({"goal": "?"})).unwrap_err().to_string();
+    let error = serde_json::from_value::<Change>(json!({"goal": "?"})).unwrap_err().to_string();
     let (_, expected) = error.split_once("expected one of").unwrap();
     expected.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }

@@ -1,5 +1,6 @@
 //! Decides about operations that have not ended.
 
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::Cancel;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::plan::Step;
@@ -10,7 +11,6 @@ use super::{Situation, await_retry};
 use crate::controller::limits::later;
 use crate::controller::memory::deaths;
 use crate::controller::{Alert, Decision, Wait};
-use crate::cure::Cure;
 use crate::history::{Past, Why};
 
 impl Situation<'_> {

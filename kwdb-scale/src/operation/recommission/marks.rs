@@ -2,6 +2,8 @@
 
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
+use kwdb_scale_core::change::Change;
+use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::{End, JournalRecord, Ledger, Owed, Record, StopReason, Stopped, hook_node};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
@@ -12,9 +14,7 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
 use crate::access::{expected, no_journal};
-use crate::change::Change;
 use crate::cluster::Cluster;
-use crate::cure::Cure;
 use crate::error::{Error, ErrorReason};
 
 /// # Keeping a node that is leaving

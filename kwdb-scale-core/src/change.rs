@@ -1,23 +1,20 @@
 //! Requested membership changes.
 
-use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
-use kwdb_scale_core::assess::Risk;
-use kwdb_scale_core::request::{
+use serde::{Deserialize, Serialize};
+
+use crate::request::{
     Certificates, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, Request,
     ShortReplicas, Streams,
 };
-use kwdb_scale_core::stored::StoredChange;
-use kwdb_scale_core::topology::HostName;
-use serde::{Deserialize, Serialize};
-
-use crate::spec::SpecError;
+use crate::stored::StoredChange;
+use crate::topology::HostName;
 
 /// A requested membership change. Nodes are identified by host name or by id.
 ///
 /// ```
-/// use kwdb_scale::Change;
+/// # use kwdb_scale_core::change::Change;
 ///
 /// let grow = Change::add(["n5"]);
 /// let swap = Change::replace(["n2"], ["n6"]);
@@ -99,7 +96,7 @@ impl Change {
     /// machines.
     ///
     /// ```
-    /// use kwdb_scale::Change;
+    /// # use kwdb_scale_core::change::Change;
     ///
     /// let renew = Change::replace(["n1", "n2", "n3"], ["m1", "m2", "m3"]).one_by_one();
     /// # let _ = renew;
@@ -109,14 +106,15 @@ impl Change {
         self
     }
 
-    /// Accepts the [risk](crate::risks) that is named after this check, so that the check only warns. Call it
+    /// Accepts the [risk](crate::assess::risks) that is named after this check, so that the check only warns. Call it
     /// once for each risk.
     ///
     /// The cure of a refusal says whether its risk can be accepted. With any other name, planning fails with
-    /// [`Error::Spec`](crate::Error::Spec). Let only a person choose this.
+    /// `Error::Spec`. Let only a person choose this.
     ///
     /// ```
-    /// let grow = kwdb_scale::Change::add(["n5"]).accept("streams");
+    /// # use kwdb_scale_core::change::Change;
+    /// let grow = Change::add(["n5"]).accept("streams");
     /// assert!(grow.chosen_options().accepted.contains("streams"));
     /// ```
     pub fn accept(mut self, check: impl Into<String>) -> Self {
@@ -133,7 +131,7 @@ impl Change {
         self.without_inapplicable_options()
     }
 
-    /// Sets what to do if a time-series replica [lacks rows](crate::Cluster::compare_rows). By default the
+    /// Sets what to do if a time-series replica lacks rows. By default the
     /// change is refused, unless it is the cure. [`ShortReplicas::Ignore`] is a spelling of
     /// [`accept("replica-rows")`](Self::accept).
     ///
@@ -149,7 +147,7 @@ impl Change {
     /// Applies to changes that add nodes.
     ///
     /// ```
-    /// use kwdb_scale::{Change, Install};
+    /// # use kwdb_scale_core::{change::Change, request::Install};
     ///
     /// let grow = Change::add(["db4"]).install(Install::LikeAnyMember);
     /// # let _ = grow;
@@ -166,7 +164,8 @@ impl Change {
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let shrink = kwdb_scale::Change::remove(["db4"]).rate("128MiB".parse()?);
+    /// # use kwdb_scale_core::change::Change;
+    /// let shrink = Change::remove(["db4"]).rate("128MiB".parse()?);
     /// # let _ = shrink; Ok(()) }
     /// ```
     pub fn rate(mut self, rate: Rate) -> Self {
@@ -225,7 +224,7 @@ impl Change {
     }
 
     /// Sets what to do with a removed node's data on a joining host. By default the change is refused. A plan
-    /// that clears data must be [approved](crate::Plan::approve).
+    /// that clears data must be [approved](crate::plan::Plan::approve).
     ///
     /// Applies to changes that add nodes.
     pub fn old_data(mut self, old_data: OldData) -> Self {
@@ -286,12 +285,4 @@ impl From<Change> for StoredChange {
     fn from(change: Change) -> Self {
         Self::new(change.goal, change.options)
     }
-}
-
-/// Fails if one of `names` is no risk that can be accepted.
-pub(crate) fn must_be_acceptable(names: &BTreeSet<String>) -> Result<(), SpecError> {
-    for name in names {
-        Risk::named(name).map_err(|error| SpecError::new(None, error.to_string()))?;
-    }
-    Ok(())
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::assess::{Finding, Remedy, Retry, Severity};
-use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::request::{NodeRef, Options, Redistribution, Request};
-use kwdb_scale_core::topology::{HostName, NodeId};
 use serde::Serialize;
 
+use crate::assess::{Finding, Remedy, Retry, Severity};
 use crate::change::Change;
+use crate::observation::{HostMap, Observation};
+use crate::request::{NodeRef, Options, Redistribution, Request};
+use crate::topology::{HostName, NodeId};
 
 /// An action that resolves a refusal or a stop.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -33,7 +33,7 @@ pub enum Cure {
     Wait(Duration),
     /// Ask a person to do this.
     Person(String),
-    /// Resume this operation with [`ResumeOptions::gone`](crate::ResumeOptions::gone), but only if a person
+    /// Resume this operation with `ResumeOptions::gone`, but only if a person
     /// confirms that these machines will never come back.
     ResumeIfGone {
         /// The id of the operation.
@@ -45,7 +45,7 @@ pub enum Cure {
 
 impl Cure {
     /// The cure while another operation is running.
-    pub(crate) const WAIT_FOR_RUNNING: Self = Self::Wait(Duration::from_secs(60));
+    pub const WAIT_FOR_RUNNING: Self = Self::Wait(Duration::from_secs(60));
 
     /// Returns the cures for a finding about `request`. A refusal has at least one; a warning may have none.
     ///
@@ -152,11 +152,7 @@ fn free_hosts(map: &HostMap<'_>, count: usize) -> Option<Vec<HostName>> {
 }
 
 /// Names each dead node by its host if that is unambiguous, and otherwise by its id.
-pub(crate) fn name_dead_nodes(
-    nodes: &[NodeId],
-    observation: &Observation,
-    request: &Request,
-) -> Vec<NodeRef> {
+pub fn name_dead_nodes(nodes: &[NodeId], observation: &Observation, request: &Request) -> Vec<NodeRef> {
     let map = HostMap::new(observation, &request.inventory);
     let mut names = Vec::new();
     for id in nodes {
