@@ -1,11 +1,10 @@
 //! Errors and their cures.
 
 use std::fmt;
-use std::ops::Deref;
 
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::cure::Cure;
-use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
+use kwdb_scale_core::plan::{Refusal, Violation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 use serde::Serialize;
@@ -106,48 +105,6 @@ pub enum ErrorReason {
     MembersDisagree,
     /// A controller has not fenced a machine, because of an [`Objection`](crate::controller::Objection).
     FenceRefused,
-}
-
-/// All findings of the checks, of which at least one is a refusal.
-///
-/// Dereferences to core's [`Refusal`](CoreRefusal), which holds the findings.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct Refusal {
-    refusal: CoreRefusal,
-    /// One or more cures for each refusal, without duplicates.
-    pub cures: Vec<Cure>,
-}
-
-impl Refusal {
-    pub(crate) fn new(findings: Vec<Finding>, cures_of: impl Fn(&Finding) -> Vec<Cure>) -> Self {
-        let refusal = CoreRefusal::from(findings);
-        let mut cures = Vec::new();
-        for cure in refusal.reasons().flat_map(cures_of) {
-            if !cures.contains(&cure) {
-                cures.push(cure);
-            }
-        }
-        Self { refusal, cures }
-    }
-
-    pub(crate) fn with_cures(findings: Vec<Finding>, cures: Vec<Cure>) -> Self {
-        Self { refusal: CoreRefusal::from(findings), cures }
-    }
-}
-
-impl Deref for Refusal {
-    type Target = CoreRefusal;
-
-    fn deref(&self) -> &CoreRefusal {
-        &self.refusal
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.refusal.fmt(f)
-    }
 }
 
 impl Error {

@@ -328,7 +328,7 @@ pub use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
 pub use builder::ClusterBuilder;
 pub use cluster::Cluster;
 pub use draft::Draft;
-pub use error::{Error, ErrorReason, Refusal};
+pub use error::{Error, ErrorReason};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Risk, Severity, risks};
@@ -339,6 +339,7 @@ pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;
 pub use kwdb_scale_core::hook::{Hook, HookNode};
+pub use kwdb_scale_core::plan::Refusal;
 pub use kwdb_scale_core::ports::async_trait;
 pub use kwdb_scale_core::request::{
     Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, ShortReplicas,

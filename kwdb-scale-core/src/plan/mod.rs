@@ -12,6 +12,7 @@ mod gateways;
 mod gone;
 mod needed_hosts;
 mod planner;
+mod refusal;
 mod rows;
 mod series;
 mod text;
@@ -25,7 +26,8 @@ use serde::{Deserialize, Serialize};
 pub use check::{Rule, Violation, check, rules};
 pub use diff::diff;
 pub use fingerprint::{Drift, Fingerprint, NodePrint, ZonePrint};
-pub use planner::{Refusal, gateways, plan_assessed, plan_with};
+pub use planner::{gateways, plan_assessed, plan_with};
+pub use refusal::Refusal;
 
 use crate::assess::{Finding, Membership, OperationKind};
 use crate::canonical;

@@ -2,7 +2,6 @@
 //! synchronous and deterministic.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use crate::assess::{
     Assessment, Finding, Membership, OldDataOf, OperationKind, Retry, Round, Severity, assess_with,
@@ -26,42 +25,6 @@ use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 const MAX_JOIN_LIST: usize = 5;
 /// A shorter `--join` list is filled up to this length with members that leave later.
 const MIN_JOIN_LIST: usize = 3;
-
-/// The reason why no plan was made: all findings of the checks, of which at least one refuses.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct Refusal {
-    /// The findings of the checks.
-    pub findings: Vec<Finding>,
-}
-
-impl From<Vec<Finding>> for Refusal {
-    fn from(findings: Vec<Finding>) -> Self {
-        Self { findings }
-    }
-}
-
-impl Refusal {
-    /// Returns the findings that refuse.
-    pub fn reasons(&self) -> impl Iterator<Item = &Finding> {
-        self.findings.iter().filter(|f| f.severity == Severity::Refuse)
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reasons: Vec<String> = self
-            .reasons()
-            .map(|reason| match &reason.cure {
-                Some(cure) => format!("{} (cure: {cure})", reason.message),
-                None => reason.message.clone(),
-            })
-            .collect();
-        write!(f, "refused: {}", reasons.join("; "))
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 /// Runs the checks and makes a plan.
 ///
@@ -89,17 +52,19 @@ pub fn plan_assessed(
     request: &Request,
     policy: &Policy,
 ) -> Result<Plan, Refusal> {
+    let request = for_observation(request, observation);
+    let refusal = |findings| Refusal::of(findings, observation, &request);
+
     let Assessment { change, mut findings, time_budget, .. } = assessment;
     if findings.iter().any(|f| f.severity == Severity::Refuse) {
-        return Err(Refusal { findings });
+        return Err(refusal(findings));
     }
 
-    let request = for_observation(request, observation);
     let mut plan = match build_plan(observation, &request, policy, change, &findings, time_budget) {
         Ok(plan) => plan,
         Err(why) => {
             findings.push(unknown_fact_finding(&why));
-            return Err(Refusal { findings });
+            return Err(refusal(findings));
         }
     };
 
@@ -112,7 +77,7 @@ pub fn plan_assessed(
     plan.findings = findings;
     plan.id = plan.content_id().map_err(|e| {
         let finding = unknown_fact_finding(&format!("the plan cannot be written: {e}"));
-        Refusal { findings: vec![finding] }
+        refusal(vec![finding])
     })?;
     Ok(plan)
 }

@@ -10,7 +10,7 @@ use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::{Operation as CoreOperation, Progress};
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observe::Awaited;
-use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::plan::{Refusal, Step};
 use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::ClusterId;
@@ -22,7 +22,7 @@ use super::lock::HeldLock;
 use super::spawn::Run;
 use crate::access::expected;
 use crate::cluster::Cluster;
-use crate::error::{Error, Refusal};
+use crate::error::Error;
 use crate::history::{self, History, Past};
 use crate::journals::damage_error;
 use crate::plan::{Start, validate_plan};
@@ -278,8 +278,7 @@ impl Cluster {
         findings.extend(self.compare_configuration(&observation, Some(request)).await);
         self.escalate_warnings(&mut findings);
         if findings.iter().any(|f| f.severity == Severity::Refuse) {
-            let refusal = Refusal::new(findings, |finding| Cure::of(finding, &observation, request));
-            return Err(Error::Refused(refusal));
+            return Err(Error::Refused(Refusal::of(findings, &observation, request)));
         }
         Ok(())
     }

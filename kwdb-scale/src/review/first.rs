@@ -2,11 +2,12 @@
 
 use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::Refusal;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use crate::cluster::Cluster;
-use crate::error::{Error, Refusal};
+use crate::error::Error;
 use crate::history::Why;
 
 impl Cluster {

@@ -17,12 +17,12 @@ use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Awaited;
-use kwdb_scale_core::plan::plan_assessed;
+use kwdb_scale_core::plan::{Refusal, plan_assessed};
 use kwdb_scale_core::request::Request;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::error::{Error, Refusal};
+use crate::error::Error;
 use crate::history::Past;
 use crate::plan::{Plan, must_be_acceptable, validate_plan};
 
@@ -264,11 +264,7 @@ impl Cluster {
         let request = &*for_observation(request, observation);
         match plan_assessed(observation, assessment.clone(), request, self.policy()) {
             Ok(plan) => validate_plan(&plan, Some(observation)).map(|()| Plan(plan)),
-            Err(refusal) => {
-                let cures = |finding: &Finding| Cure::of(finding, observation, request);
-                let refusal = Refusal::new(refusal.findings, cures);
-                Err(self.refusal_error(refusal, observation, request).await)
-            }
+            Err(refusal) => Err(self.refusal_error(refusal, observation, request).await),
         }
     }
 }
