@@ -297,13 +297,13 @@ mod hooks;
 mod identity;
 #[cfg(test)]
 mod mutation;
-mod plan;
 mod progress;
 #[cfg(test)]
 mod property;
 mod spec;
 mod store;
 mod text;
+mod validate;
 
 #[doc = include_str!("../GUIDE.md")]
 pub mod guide {}
@@ -339,7 +339,7 @@ pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;
 pub use kwdb_scale_core::hook::{Hook, HookNode};
-pub use kwdb_scale_core::plan::Refusal;
+pub use kwdb_scale_core::plan::{Plan, Refusal, Start};
 pub use kwdb_scale_core::ports::async_trait;
 pub use kwdb_scale_core::request::{
     Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, ShortReplicas,
@@ -354,7 +354,6 @@ pub use operation::{
     Leftover, Operation, Proof, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
 };
 pub use outage::{Outage, OutageAdvice, OutageHost};
-pub use plan::{Plan, Start};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
 pub use rewrite::{Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};

@@ -15,6 +15,7 @@ mod planner;
 mod refusal;
 mod rows;
 mod series;
+mod start;
 mod text;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ pub use diff::diff;
 pub use fingerprint::{Drift, Fingerprint, NodePrint, ZonePrint};
 pub use planner::{gateways, plan_assessed, plan_with};
 pub use refusal::Refusal;
+pub use start::Start;
 
 use crate::assess::{Finding, Membership, OperationKind};
 use crate::canonical;
@@ -41,8 +43,12 @@ use crate::topology::{Address, ClusterId, Gateway, HostName, NodeId, StartMode, 
 /// Schema id of a plan's JSON form.
 pub const SCHEMA: &str = "kwdb-scale.plan/v1";
 
-/// A membership change with every choice made.
+/// A membership change with every choice made, which has not been started.
+///
+/// Print it to show what it would do. It can be saved as JSON and started later, even by another process. It is
+/// checked against the cluster again before anything is changed.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[must_use = "a plan does nothing until it is started"]
 pub struct Plan {
     /// [`SCHEMA`].
     pub schema: String,
@@ -348,7 +354,7 @@ impl Plan {
     }
 
     /// Returns the token that
-    /// [`Operation::begin_with_consent`](crate::execute::Operation::begin_with_consent) needs as consent to
+    /// [`approve`](Self::approve) needs as consent to
     /// clear data, or `None` if the plan clears nothing. The token contains the plan's id, so it cannot be
     /// given in advance or reused for another plan.
     pub fn consent(&self) -> Option<String> {

@@ -25,8 +25,7 @@ fn operations_can_be_spawned() {
 
     let _begin = |plan: Plan, ports: Ports| {
         assert_spawnable(async move {
-            let no_consent = None;
-            let mut operation = Operation::begin_with_consent(plan, ports, no_consent).await?;
+            let mut operation = Operation::begin(plan, ports).await?;
             Ok::<_, ExecuteError>(operation.run().await)
         });
     };

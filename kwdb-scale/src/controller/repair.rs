@@ -5,6 +5,7 @@ use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Mismatch, Observation};
 use kwdb_scale_core::observe::{Awaited, confirm_sole_loss};
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeId};
@@ -16,7 +17,6 @@ use super::service::{self, FENCE_DEADLINE};
 use super::{Alert, Desired, Fence, Objection};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::plan::Plan;
 use crate::review::SharedRows;
 
 pub(super) struct Loss<'a> {

@@ -11,14 +11,14 @@ use std::time::Duration;
 use futures_util::future::join;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Cancel, Canceller, Ledger};
-use kwdb_scale_core::plan::Plan as CorePlan;
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{PortError, PortErrorKind, SharedStore};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::plan::Plan;
 
 pub(super) const FILE_NAME: &str = "pause.request";
 
@@ -43,7 +43,7 @@ pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
     Ok(())
 }
 
-fn must_be_no_repair(plan: &CorePlan) -> Result<(), Error> {
+fn must_be_no_repair(plan: &Plan) -> Result<(), Error> {
     if !plan.marks_dead_nodes() {
         return Ok(());
     }
@@ -52,14 +52,14 @@ fn must_be_no_repair(plan: &CorePlan) -> Result<(), Error> {
     ))
 }
 
-impl Plan {
-    /// Checks that the operation of this plan could be [suspended](crate::Operation::suspend).
+impl Cluster {
+    /// Checks that the operation of a plan could be [suspended](crate::Operation::suspend).
     ///
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause) if it removes dead
     /// nodes.
-    pub fn may_suspend(&self) -> Result<(), Error> {
-        must_be_no_repair(self)
+    pub fn may_suspend(&self, plan: &Plan) -> Result<(), Error> {
+        must_be_no_repair(plan)
     }
 }
 

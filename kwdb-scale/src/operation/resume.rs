@@ -21,8 +21,8 @@ use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history::{self, Past, Revision, Why};
-use crate::plan::must_be_acceptable;
 use crate::review::{CheckInputs, SharedRows};
+use crate::validate::must_be_acceptable;
 
 type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), Error>> + Send + 'a>;
 

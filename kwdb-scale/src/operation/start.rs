@@ -10,7 +10,7 @@ use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::{Operation as CoreOperation, Progress};
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observe::Awaited;
-use kwdb_scale_core::plan::{Refusal, Step};
+use kwdb_scale_core::plan::{Refusal, Start, Step};
 use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::ClusterId;
@@ -25,8 +25,8 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{self, History, Past};
 use crate::journals::damage_error;
-use crate::plan::{Start, validate_plan};
 use crate::review::{CheckInputs, SharedRows};
+use crate::validate::validate_plan;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Configuration {
@@ -121,15 +121,15 @@ impl Cluster {
             notes.extend(Progress::from_warning(Warning::new(WarningKind::HookSkipped, text)));
         }
 
-        let Start { plan, consent, by, counts_rows } = order;
+        let plan = &order.plan;
         let began = self.ports().clock.now();
-        let by = by.unwrap_or_else(operator);
+        let by = order.by.clone().unwrap_or_else(operator);
         // The new id must sort after the newest one, even if the clock has stepped back.
         let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
-        let id = history::new_journal_id(&plan, began, &by, &older);
+        let id = history::new_journal_id(plan, began, &by, &older);
         let journal = self.open_journal(&id).await?;
 
-        let expected = Some(expected::by_plan(&plan, &plan.gateways));
+        let expected = Some(expected::by_plan(plan, &plan.gateways));
         let ports =
             Ports { lock: lock.clone(), ..self.acting_ports(expected, &plan.gateways, journal).await? };
         let clock = ports.clock.clone();
@@ -137,14 +137,11 @@ impl Cluster {
         let fallback = self.0.access.fallback_warning(means.as_ref());
         notes.extend(fallback.into_iter().flat_map(Progress::from_warning));
 
-        let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
+        let operation = CoreOperation::begin(order, ports).await;
         let mut operation = operation.map_err(|e| self.execution_error(e))?;
 
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
-        }
-        if !counts_rows {
-            operation.skip_row_counts();
         }
         operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),

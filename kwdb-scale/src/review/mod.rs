@@ -17,14 +17,14 @@ use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Awaited;
-use kwdb_scale_core::plan::{Refusal, plan_assessed};
+use kwdb_scale_core::plan::{Plan, Refusal, plan_assessed};
 use kwdb_scale_core::request::Request;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::Past;
-use crate::plan::{Plan, must_be_acceptable, validate_plan};
+use crate::validate::{must_be_acceptable, validate_plan};
 
 pub(crate) use inputs::CheckInputs;
 pub(crate) use request::OnWait;
@@ -75,7 +75,7 @@ impl Review {
             "cures": self.cures,
             "first": self.first,
             "gives_way": Vec::from_iter(self.gives_way.iter().map(Past::id)),
-            "plan": self.plan.as_deref(),
+            "plan": self.plan,
             "forecast": self.forecast,
         })
     }
@@ -263,7 +263,7 @@ impl Cluster {
     ) -> Result<Plan, Error> {
         let request = &*for_observation(request, observation);
         match plan_assessed(observation, assessment.clone(), request, self.policy()) {
-            Ok(plan) => validate_plan(&plan, Some(observation)).map(|()| Plan(plan)),
+            Ok(plan) => validate_plan(&plan, Some(observation)).map(|()| plan),
             Err(refusal) => Err(self.refusal_error(refusal, observation, request).await),
         }
     }

@@ -468,7 +468,7 @@ async fn hooks_keep_their_order_after_a_crash_at_any_journal_record() {
         let recorder = Arc::new(Recorder::new(&world));
 
         let crashing_ports = crashing_at(&ports, record, crash);
-        let mut operation = execute::Operation::begin(Plan::clone(&plan), crashing_ports).await.unwrap();
+        let mut operation = execute::Operation::begin(plan.clone(), crashing_ports).await.unwrap();
         operation.set_hooks(recorder.clone());
         operation.run().await;
         drop(operation);

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kwdb_scale::core::execute::{End, Operation, StopReason};
-use kwdb_scale::core::plan::Plan;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster};
@@ -23,7 +22,7 @@ async fn join_with_rejected_certificate(meanwhile: impl FnOnce(&World)) -> (Stop
     world.add_host(signed_by("another", 4));
 
     let plan = Cluster::simulated(&world).plan(Change::add(["n4"])).await.unwrap();
-    let mut operation = Operation::begin(Plan::clone(&plan), world.ports()).await.unwrap();
+    let mut operation = Operation::begin(plan.clone(), world.ports()).await.unwrap();
     let begun = world.now();
     operation.advance(Duration::from_secs(60)).await;
     meanwhile(&world);

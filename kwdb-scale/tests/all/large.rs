@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use kwdb_scale::core::execute::{End, Operation, Ports, Progress};
-use kwdb_scale::core::plan::{Plan, Step};
+use kwdb_scale::core::plan::Step;
 use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET};
 use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, ReplicateQueue, async_trait};
 use kwdb_scale::core::request::{Options, Pace};
@@ -228,7 +228,7 @@ async fn no_move_is_requested_while_a_member_is_down() {
     let ports = Ports { queue: Some(queue.clone()), ..world.ports() };
 
     // Node 6 dies 30 seconds into the scale-in, which then runs for two more minutes.
-    let mut operation = Operation::begin(Plan::clone(&plan), ports).await.unwrap();
+    let mut operation = Operation::begin(plan.clone(), ports).await.unwrap();
     operation.advance(Duration::from_secs(30)).await;
     world.cluster().kill_node(&SimHost::numbered(6).address);
     let until = world.now() + Duration::from_secs(120);
@@ -380,7 +380,7 @@ async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
 
     // At this rate, one copy takes longer than `stall_after`.
     world.cluster().set_setting(RECOVERY_RATE, "1 MiB").unwrap();
-    let mut plan = Plan::clone(&plan);
+    let mut plan = plan.clone();
     plan.policy.stall_after = SignedDuration::from_mins(4);
     plan.policy.empty_deadline = SignedDuration::from_mins(10);
     plan.policy.poll = SignedDuration::from_secs(20);

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::core::execute::Progress;
-use kwdb_scale::core::plan::Plan as CorePlan;
 use kwdb_scale::core::ports::{
     BegunMark, DecommissionControl, DecommissionStatus, FactSource, Gateway, PortError, PortErrorKind, Ports,
 };
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Call, Fault, Faulty, Link, SimHost, TableSpec, Which, World};
-use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Event, NodeId, Operation, Plan, async_trait};
+use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Event, NodeId, Operation, async_trait};
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::{PATIENCE, until_replicas_move};
@@ -360,10 +359,10 @@ async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
 
     // `join_deadline` is also the time limit of an undo. It is made shorter than that wait, so the undo
     // succeeds only if the wait is not counted. The edited plan needs a new id.
-    let mut plan = CorePlan::clone(&cluster.plan(Change::remove(["n4"])).await.unwrap());
+    let mut plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
     plan.policy.join_deadline = plan.policy.act_deadline / 2;
     plan.id = plan.content_id().unwrap();
-    let operation = cluster.start(Plan::from(plan)).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
     until_replicas_move(&operation).await;
     cluster.simulate_crash().await;
 

@@ -316,14 +316,12 @@ async fn operation_finishes_if_nothing_has_changed_during_a_lapse_of_the_lease()
 async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
     let world = World::started(5);
     let mut plan = Cluster::simulated(&world).plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
-    let mut forged = kwdb_scale::core::plan::Plan::clone(&plan);
     let index_of_emptying = 1;
-    forged.steps.remove(index_of_emptying);
-    plan = forged.into();
+    plan.steps.remove(index_of_emptying);
 
     // The journal begins with the plan that lacks a step.
     let journal = world.journals().open("1").await.unwrap();
-    for (seq, record) in (1..).zip([Record::Begun { plan: Box::new((*plan).clone()) }, Record::Admitted]) {
+    for (seq, record) in (1..).zip([Record::Begun { plan: Box::new(plan.clone()) }, Record::Admitted]) {
         journal.append(&JournalRecord { seq, at: world.now(), record }).await.unwrap();
     }
 

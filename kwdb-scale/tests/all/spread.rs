@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale::core::execute::{Advance, End, Operation, Ports};
-use kwdb_scale::core::plan::{Plan, Step};
+use kwdb_scale::core::plan::Step;
 use kwdb_scale::core::policy::{REBALANCE_RATE, REBALANCE_THRESHOLD};
 use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, ReplicateQueue, async_trait};
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
@@ -143,7 +143,7 @@ impl Run {
         let added_before = world.cluster().replicas_added();
         Self {
             warnings: plan.findings.iter().map(|finding| finding.check.clone()).collect(),
-            operation: Operation::begin(Plan::clone(&plan), ports).await.unwrap(),
+            operation: Operation::begin(plan.clone(), ports).await.unwrap(),
             forecast_seconds: forecast.duration.known().unwrap().as_secs_f64(),
             began: world.now(),
             added_before,

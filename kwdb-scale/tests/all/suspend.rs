@@ -274,7 +274,7 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
         let world = original.fork();
         let ports = world.ports();
         let crashing_ports = || crashing_at(&ports, record, crash);
-        begin_and_interrupt(Plan::clone(&plan), ports.clone()).await;
+        begin_and_interrupt(plan.clone(), ports.clone()).await;
 
         // The first suspension crashes, and the second succeeds.
         if !is_stopped_by(&suspend(&world, crashing_ports()).await, StopReason::Journal) {

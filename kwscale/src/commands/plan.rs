@@ -5,7 +5,7 @@ use std::path::Path;
 use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan, Review, ReviewRequest};
 use kwdb_scale_core::assess::{Choice, Finding, Membership, OperationKind, Remedy};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
+use kwdb_scale_core::plan::PlanError;
 use kwdb_scale_core::schema::ReadError;
 use kwdb_scale_core::topology::{HostName, PORT};
 use kwdb_scale_local::read_text;
@@ -120,7 +120,7 @@ async fn make_plan(
         forecast.extend(describe_displaced_operations(&review));
         // With `-o`, reserve lines for the `apply` command that is printed below the plan.
         let reserved_lines = if options.output.is_some() { 4 } else { 2 };
-        let shown = CorePlan { findings: with_options(&review.assessment.findings), ..CorePlan::clone(plan) };
+        let shown = Plan { findings: with_options(&review.assessment.findings), ..plan.clone() };
         print_plan(ui, &shown, &cluster_name(Some(cluster.label())), &forecast, reserved_lines);
     }
 
@@ -228,7 +228,7 @@ pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
 }
 
 /// Prints a plan, and leaves room on the terminal for `taken` more lines.
-fn print_plan(ui: &Ui, plan: &CorePlan, cluster: &str, forecast: &[String], taken: usize) {
+fn print_plan(ui: &Ui, plan: &Plan, cluster: &str, forecast: &[String], taken: usize) {
     let page = ui.size_to_fit();
     ui.show(render_to_fit(page, taken, |evidence| {
         screen::plan(plan, cluster, forecast, ui.verbose, evidence)

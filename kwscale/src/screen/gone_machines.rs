@@ -3,13 +3,13 @@
 use kwdb_scale::{Cluster, HostName};
 use kwdb_scale_core::execute::{End, Ledger};
 use kwdb_scale_core::host_facts::CONTAINER;
-use kwdb_scale_core::plan::Plan as CorePlan;
+use kwdb_scale_core::plan::Plan;
 
 use crate::terminal::Ui;
 
 /// Lists the service and the stores that `cluster.toml` configures for each host that the plan removes with
 /// `--gone`.
-pub(crate) fn describe_gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
+pub(crate) fn describe_gone_machines(cluster: &Cluster, plan: &Plan) -> Vec<String> {
     let hosts = plan.gone().into_iter().filter_map(|node| plan.leaving(node)?.host.clone());
 
     // A host that joins again runs its new node with the same service and paths.

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kwdb_scale::{Event, EventFilter, Events};
 use kwdb_scale_core::execute::{Act, Progress};
 use kwdb_scale_core::installation::InstallAction;
-use kwdb_scale_core::plan::Plan as CorePlan;
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::Means;
 
 use crate::terminal::Ui;
@@ -19,7 +19,7 @@ const SPINNER_COLUMNS: usize = 2;
 
 /// Says whether the admin RPC or `kwbase` commands (the `means`) are used to mark nodes and to count their
 /// replicas. If no node leaves, says instead how new nodes are found to be ready.
-pub(crate) fn describe_means(plan: &CorePlan, means: &Means) -> String {
+pub(crate) fn describe_means(plan: &Plan, means: &Means) -> String {
     match means {
         Means::AdminRpc { .. } if plan.leaving.is_empty() => {
             format!("new nodes report their readiness through {means}")

@@ -20,7 +20,7 @@ use crate::execute::machine::Machine;
 use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Purpose, Record};
 use crate::observation::Observation;
 use crate::observe::inputs::Caller;
-use crate::plan::{Plan, Step, Violation, check};
+use crate::plan::{Plan, Start, Step, Violation, check};
 use crate::ports::{HookRunner, LockGuard, PortError, Ports};
 use crate::request::NodeRef;
 use crate::topology::HostName;
@@ -105,30 +105,20 @@ impl Operation {
     /// Validates the plan with [`check`] and takes the lock. Nothing is recorded or changed before the first
     /// [`advance`](Self::advance), so dropping the operation before then leaves nothing to resume.
     ///
+    /// A plan that clears old data must be [approved](Plan::approve).
+    ///
     /// # Errors
     /// [`ExecuteError::EmptyPlan`], [`ExecuteError::Unsound`], [`ExecuteError::Consent`],
     /// [`ExecuteError::Lock`].
-    pub async fn begin(plan: Plan, ports: Ports) -> Result<Self, ExecuteError> {
-        Self::begin_with_consent(plan, ports, None).await
-    }
-
-    /// Like [`begin`](Self::begin), for a plan that clears old data. `consent` must be the token from
-    /// [`Plan::consent`], confirmed by an authorized user.
-    ///
-    /// # Errors
-    /// As [`begin`](Self::begin).
-    pub async fn begin_with_consent(
-        plan: Plan,
-        ports: Ports,
-        consent: Option<&str>,
-    ) -> Result<Self, ExecuteError> {
+    pub async fn begin(start: impl Into<Start>, ports: Ports) -> Result<Self, ExecuteError> {
+        let Start { plan, consent, counts_rows, .. } = start.into();
         if plan.is_empty() {
             return Err(ExecuteError::EmptyPlan);
         }
         validate(&plan)?;
 
         if let Some(token) = plan.consent()
-            && consent != Some(&token)
+            && consent.as_ref() != Some(&token)
         {
             return Err(ExecuteError::Consent { token });
         }
@@ -141,8 +131,13 @@ impl Operation {
         }
 
         let lock = take_lock(&ports, &plan).await?;
+        let mut machine = Machine::begin(plan);
+        if !counts_rows {
+            machine.skip_row_counts();
+        }
+
         let first_record_number = 1;
-        Ok(Self { driver: Driver::new(Machine::begin(plan), ports, lock, first_record_number) })
+        Ok(Self { driver: Driver::new(machine, ports, lock, first_record_number) })
     }
 
     /// Resumes the operation that the journal records.
@@ -244,12 +239,6 @@ impl Operation {
         if !checks.is_empty() {
             self.driver.machine.accept(checks);
         }
-    }
-
-    /// Lets a repair count no rows, also after a resume. Has no effect on any other operation.
-    #[doc(hidden)]
-    pub fn skip_row_counts(&mut self) {
-        self.driver.machine.skip_row_counts();
     }
 
     /// States that these machines will never come back, so that the operation no longer waits for them.

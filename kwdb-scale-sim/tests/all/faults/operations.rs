@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kwdb_scale_core::execute::{End, ExecuteError, Operation, StopReason};
-use kwdb_scale_core::plan::{Refusal, check};
+use kwdb_scale_core::plan::{Refusal, Start, check};
 use kwdb_scale_core::request::{Finish, Goal, OldData, Options};
 use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, SimHost, World};
@@ -239,7 +239,9 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
 
         let token_of_another_plan = "clear-0123456789abcdef";
         for consent in [None, Some("yes"), Some(token_of_another_plan)] {
-            let begun = Operation::begin_with_consent(scene.plan.clone(), trial.world.ports(), consent).await;
+            let mut start = Start::from(scene.plan.clone());
+            start.consent = consent.map(str::to_owned);
+            let begun = Operation::begin(start, trial.world.ports()).await;
             assert!(matches!(begun, Err(ExecuteError::Consent { .. })), "{consent:?}");
         }
     }

@@ -118,7 +118,7 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
     assert!(plan.to_string().contains("move /data/n4 to /data/n4.node-4"), "{plan}");
     let consent = plan.consent();
 
-    let end = Operation::begin_with_consent(plan, ports, consent.as_deref()).await.unwrap().run().await;
+    let end = Operation::begin(plan.approve(consent.unwrap()), ports).await.unwrap().run().await;
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_eq!(world.node_on("n4"), Some(NodeId(5)));
 }

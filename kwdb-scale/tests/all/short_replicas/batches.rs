@@ -39,13 +39,12 @@ fn replacement() -> Change {
 
 /// Returns the plan of `scale_in` as releases before 0.2.0 made it.
 async fn plan_of_earlier_release(plant: &Plant) -> Plan {
-    let accepting = plant.cluster.plan(scale_in().accept("nodes-at-once")).await.unwrap();
+    let mut plan = plant.cluster.plan(scale_in().accept("nodes-at-once")).await.unwrap();
 
-    let mut plan = (*accepting).clone();
     plan.request.options.accepted.clear();
     plan.findings.retain(|finding| finding.check != "nodes-at-once");
     plan.id = plan.content_id().unwrap();
-    plan.into()
+    plan
 }
 
 #[tokio::test(start_paused = true)]

@@ -366,7 +366,7 @@ async fn comparison_keeps_to_the_budget_and_keeps_its_place() {
         let plan = plant.cluster.plan(scale_in()).await.unwrap();
         plant.counter.take_counts();
         let ports = Ports { facts: plant.counter.clone(), ..plant.world.ports() };
-        let mut operation = CoreOperation::begin((*plan).clone(), ports).await.unwrap();
+        let mut operation = CoreOperation::begin(plan.clone(), ports).await.unwrap();
 
         while !operation.ledger().admitted {
             let called_at = plant.world.now();

@@ -2,7 +2,7 @@
 
 use kwdb_scale::Stopped;
 use kwdb_scale::core::execute::{End, Operation as CoreOperation};
-use kwdb_scale::core::plan::{Plan as CorePlan, Step};
+use kwdb_scale::core::plan::Step;
 use kwdb_scale::core::ports::Journal as _;
 use kwdb_scale::sim::MemJournal;
 
@@ -61,7 +61,7 @@ async fn resume_with_no_step_left_counts_the_replicas_of_a_restarted_member() {
     let plan = plant.cluster.plan(Change::add(["n9"]).await_balance(false)).await.unwrap();
     let journal = MemJournal::default();
     let ports = Ports { journal: Arc::new(journal.clone()), ..plant.world.ports() };
-    CoreOperation::begin(CorePlan::clone(&plan), ports.clone()).await.unwrap().run().await;
+    CoreOperation::begin(plan.clone(), ports.clone()).await.unwrap().run().await;
 
     let without_end = journal.cut(journal.records().await.unwrap().len() - 1);
     plant.cut_power_of("n2", NodeId(2));

@@ -71,7 +71,7 @@ async fn scale_in_that_has_begun_to_decommission_n5() -> (World, Vec<Record>) {
         .await
         .unwrap();
     let ports = world.ports();
-    let mut operation = execute::Operation::begin((*plan).clone(), ports.clone()).await.unwrap();
+    let mut operation = execute::Operation::begin(plan.clone(), ports.clone()).await.unwrap();
     let marking_step = 0;
     while operation.ledger().cursor == marking_step {
         operation.advance(Duration::from_millis(1)).await;

@@ -179,7 +179,7 @@ async fn begin(world: &World, ports: Ports, operation: Goal, options: Options) -
         plan_with(&observation, &details, &request, &Policy::default()).unwrap_or_else(|e| panic!("{e}"));
 
     let consent = plan.consent();
-    Operation::begin_with_consent(plan, ports, consent.as_deref()).await.unwrap()
+    Operation::begin(plan.approve(consent.unwrap_or_default()), ports).await.unwrap()
 }
 
 async fn run(world: &World, ports: Ports, operation: Goal, options: Options) {

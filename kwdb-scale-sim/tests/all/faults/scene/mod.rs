@@ -300,7 +300,7 @@ impl Trial {
         let begun = self.world.now();
         let mut operation = if journal.all_records().await.is_empty() {
             let consent = self.plan.consent();
-            Operation::begin_with_consent(self.plan.clone(), ports, consent.as_deref()).await?
+            Operation::begin(self.plan.clone().approve(consent.unwrap_or_default()), ports).await?
         } else {
             Operation::resume(ports).await?
         };
