@@ -345,6 +345,7 @@ pub use kwdb_scale_core::request::{
     Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, ShortReplicas,
     Streams,
 };
+pub use kwdb_scale_core::safety::{Answer, SharedMachine, Untested};
 pub use kwdb_scale_core::secret::Secret;
 pub use kwdb_scale_core::sighting::Sighting;
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
@@ -358,7 +359,7 @@ pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
 pub use rewrite::{Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 pub use rows::RowStatus;
-pub use safety::{Answer, SharedMachine, StopRequest, Untested, WipeRequest};
+pub use safety::{StopRequest, WipeRequest};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,

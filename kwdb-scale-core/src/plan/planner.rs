@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::refusal::Refusal;
 use crate::assess::{
     Assessment, Finding, Membership, OldDataOf, OperationKind, Retry, Round, Severity, assess_with,
     enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time,

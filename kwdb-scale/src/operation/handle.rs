@@ -6,12 +6,13 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason, Stopped as CoreStopped};
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::Means;
 use kwdb_scale_core::warning::Warning;
 use tokio::sync::{OnceCell, mpsc};
 
 use super::outcome::{Proof, Stopped};
-use super::pause_request::may_suspend;
+use super::pause_request::{may_suspend, must_be_no_repair};
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::error::Error;
 use crate::history::{Outlook, Why};
@@ -216,6 +217,14 @@ impl Operation {
     #[doc(alias = "pause")]
     pub fn suspend(&self) -> Result<(), Error> {
         self.suspend_at(Timestamp::MIN)
+    }
+
+    /// Checks that the operation of a plan could be [suspended](Self::suspend).
+    ///
+    /// # Errors
+    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause) if it removes dead nodes.
+    pub fn may_suspend(plan: &Plan) -> Result<(), Error> {
+        must_be_no_repair(plan)
     }
 
     /// Like [`suspend`](Self::suspend), at a later time. The request is not durable: until it is due, it ends

@@ -17,7 +17,6 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 
 pub(super) const FILE_NAME: &str = "pause.request";
@@ -43,24 +42,13 @@ pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
     Ok(())
 }
 
-fn must_be_no_repair(plan: &Plan) -> Result<(), Error> {
+pub(super) fn must_be_no_repair(plan: &Plan) -> Result<(), Error> {
     if !plan.marks_dead_nodes() {
         return Ok(());
     }
     Err(cannot_pause(
         "it removes dead nodes, and a repair must not wait before its data is safe; let it finish, or resume it",
     ))
-}
-
-impl Cluster {
-    /// Checks that the operation of a plan could be [suspended](crate::Operation::suspend).
-    ///
-    /// # Errors
-    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause) if it removes dead
-    /// nodes.
-    pub fn may_suspend(&self, plan: &Plan) -> Result<(), Error> {
-        must_be_no_repair(plan)
-    }
 }
 
 /// Removes the request file. Returns `true` if there was one.

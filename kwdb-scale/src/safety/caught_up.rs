@@ -14,9 +14,10 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::{Gateway, Means, PortError, PortErrorKind, Ports, RaftProgress};
 use kwdb_scale_core::rows::{Query, RangeRow};
+use kwdb_scale_core::safety::Untested;
 use kwdb_scale_core::topology::{Address, NodeClass, NodeId, RangeId, StoreId};
 
-use super::{Draft, Gap, Untested, objection};
+use super::{Draft, Gap, objection};
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::Error;

@@ -1,16 +1,16 @@
 //! Finds out whether the disks of a node that has died may have rows that the cluster lacks.
 
-use crate::error::Error;
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::comparison::{CRASH_CHECK, Comparison, Crash};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::safety::Question;
+use kwdb_scale_core::safety::{Question, Untested};
 use kwdb_scale_core::topology::{NodeId, format_node_ids};
 
-use super::{Draft, Gap, Untested};
+use super::{Draft, Gap};
 use crate::cluster::Cluster;
+use crate::error::Error;
 use crate::history::History;
 use crate::history::row_evidence::Evidence;
 

@@ -5,26 +5,19 @@
 
 mod caught_up;
 mod fuller_copies;
-mod machine;
 mod stop;
 mod untested;
 mod wipe;
-
-use std::fmt;
-use std::ops::Deref;
 
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::request::NodeRef;
-use kwdb_scale_core::safety::{Answer as CoreAnswer, Question};
+use kwdb_scale_core::safety::{Question, Untested};
 use kwdb_scale_core::topology::NodeId;
-use serde::Serialize;
 
-pub use machine::SharedMachine;
 pub use stop::StopRequest;
-pub use untested::Untested;
 use untested::{Draft, Gap};
 pub use wipe::WipeRequest;
 
@@ -32,63 +25,6 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 
 const SOON: Retry = Retry::After(SignedDuration::from_secs(15));
-
-/// The answer of [`Cluster::ok_to_stop`] or [`Cluster::safe_to_wipe`].
-///
-/// Dereferences to core's [`Answer`](CoreAnswer), which has [`is_yes`](CoreAnswer::is_yes), the objections
-/// and the evidence.
-#[derive(Clone, Serialize)]
-#[must_use = "the answer may be no"]
-pub struct Answer {
-    yes: bool,
-    #[serde(flatten)]
-    answer: CoreAnswer,
-    untested: Vec<Untested>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    shared_machine: Option<SharedMachine>,
-    #[serde(skip)]
-    observation: Observation,
-}
-
-impl Answer {
-    /// Returns the conditions that could not be tested. A yes lists only those that the request has accepted. After
-    /// a test has failed, further ones are neither tried nor listed.
-    pub fn untested(&self) -> &[Untested] {
-        &self.untested
-    }
-
-    /// Returns the other nodes on the machines of those that were asked to stop. `None` if there are none.
-    ///
-    /// The answer itself is about the named nodes, so check this before a reboot.
-    pub fn shared_machine(&self) -> Option<&SharedMachine> {
-        self.shared_machine.as_ref()
-    }
-
-    /// Returns the state of the cluster that the answer is about.
-    pub fn observation(&self) -> &Observation {
-        &self.observation
-    }
-}
-
-impl Deref for Answer {
-    type Target = CoreAnswer;
-
-    fn deref(&self) -> &CoreAnswer {
-        &self.answer
-    }
-}
-
-impl fmt::Debug for Answer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.answer, f)
-    }
-}
-
-impl fmt::Display for Answer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.answer, f)
-    }
-}
 
 impl Cluster {
     fn test_site(&self, draft: &mut Draft<'_>, observation: &Observation) {

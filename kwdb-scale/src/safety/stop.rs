@@ -12,10 +12,10 @@ use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::ports::{FactSource, PortErrorKind};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{Query, RangeKind, Rows};
-use kwdb_scale_core::safety::{Question, ok_to_stop, ok_to_stop_with};
+use kwdb_scale_core::safety::{Answer, Question, Untested, ok_to_stop, ok_to_stop_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
-use super::{Answer, Draft, Gap, SOON, SharedMachine, Untested, objection};
+use super::{Draft, Gap, SOON, objection};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::identity::greet_member;
@@ -129,7 +129,7 @@ impl Cluster {
         loop {
             let objections = match self.ok_to_stop_now(&nodes, ignores_streams, &accepted).await {
                 result if clock.now() >= until => return result,
-                Ok(answer) if may_become_yes(&answer) => answer.answer.objections,
+                Ok(answer) if may_become_yes(&answer) => answer.objections,
                 Err(Error::Unreadable(error)) if error.kind().is_transient() => {
                     vec![objection(error.chain())]
                 }
@@ -168,11 +168,9 @@ impl Cluster {
             }
             self.test_site(&mut draft, &observation);
 
-            let shared_machine = SharedMachine::find(&observation, &nodes, draft.is_yes());
-            if let Some(shared) = &shared_machine {
-                draft.answer.evidence.insert(0, shared.to_string());
-            }
-            Ok(Answer { shared_machine, ..draft.finish(observation) })
+            let mut answer = draft.finish(&observation, &self.inventory());
+            answer.add_shared_machine(&observation);
+            Ok(answer)
         })
     }
 

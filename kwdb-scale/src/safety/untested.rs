@@ -1,95 +1,16 @@
 //! The conditions that could not be tested. Each is a no, unless the caller accepts it.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::str::FromStr;
 
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::safety::Answer as CoreAnswer;
-use serde::{Serialize, Serializer};
-
-use super::Answer;
-
-/// A condition that an [`Answer`] could not test. It makes the answer no, unless the request accepts it.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-#[non_exhaustive]
-pub enum Untested {
-    /// The remaining replicas may not have caught up, because the admin RPC cannot be used.
-    CatchingUp,
-    /// A stream may be enabled, because your source of facts does not list them.
-    Streams,
-    /// A process may still use the directories of a node, whose host is not configured or does not answer.
-    Directories,
-    /// `VACUUM TS DATABASES` may run, because the query for it has failed.
-    Vacuum,
-    /// The log in a store names another cluster, which may still need it. The login may lead to another site.
-    OtherCluster,
-    /// The disks of a node that died may have time-series rows that the cluster lacks. Its repair has skipped the
-    /// count or has found short replicas, or this cluster's rows cannot all be counted.
-    Rows,
-    /// `VACUUM TS DATABASES` may run, because your source of facts does not list the running statements.
-    Statements,
-    /// The answer may be about another site: neither the host nor its store names the cluster, or the
-    /// configuration has no `id` and leaves a doubt.
-    Site,
-}
-
-impl Untested {
-    const ALL: [Self; 8] = [
-        Self::CatchingUp,
-        Self::Streams,
-        Self::Directories,
-        Self::Vacuum,
-        Self::OtherCluster,
-        Self::Rows,
-        Self::Statements,
-        Self::Site,
-    ];
-
-    /// Returns the name that JSON has, and that `--accept` takes.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::CatchingUp => "catching_up",
-            Self::Streams => "streams",
-            Self::Directories => "directories",
-            Self::Vacuum => "vacuum",
-            Self::OtherCluster => "other_cluster",
-            Self::Rows => "rows",
-            Self::Statements => "statements",
-            Self::Site => "site",
-        }
-    }
-}
-
-impl fmt::Display for Untested {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl Serialize for Untested {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name())
-    }
-}
-
-/// Parses a [name](Untested::name). A dash may stand for an underscore, as in the names of checks.
-impl FromStr for Untested {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let name = text.replace('-', "_");
-        let found = Self::ALL.into_iter().find(|condition| condition.name() == name);
-        found.ok_or_else(|| format!("expected one of {}", Self::ALL.map(Self::name).join(", ")))
-    }
-}
+use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::safety::{Answer, Untested};
 
 /// An answer while its tests run.
 pub(super) struct Draft<'a> {
-    pub(super) answer: CoreAnswer,
+    pub(super) answer: Answer,
     accepted: &'a BTreeSet<Untested>,
-    untested: Vec<Untested>,
     /// They are kept apart, so that the further tests run, and one answer names all that must be accepted.
     unaccepted: Vec<Finding>,
 }
@@ -109,8 +30,8 @@ impl Gap {
 }
 
 impl<'a> Draft<'a> {
-    pub(super) fn new(answer: CoreAnswer, accepted: &'a BTreeSet<Untested>) -> Self {
-        Self { answer, accepted, untested: Vec::new(), unaccepted: Vec::new() }
+    pub(super) fn new(answer: Answer, accepted: &'a BTreeSet<Untested>) -> Self {
+        Self { answer, accepted, unaccepted: Vec::new() }
     }
 
     pub(super) fn accepts(&self, condition: Untested) -> bool {
@@ -126,9 +47,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn leave_untested(&mut self, condition: Untested, gap: Gap) {
-        if !self.untested.contains(&condition) {
-            self.untested.push(condition);
-        }
+        self.answer.add_untested(condition);
         if self.accepts(condition) {
             return self.answer.evidence.push(format!("accepted as untested ({condition}): {}", gap.why));
         }
@@ -137,9 +56,10 @@ impl<'a> Draft<'a> {
         self.unaccepted.push(objection.cure(gap.cure).retry(gap.retry));
     }
 
-    pub(super) fn finish(self, observation: Observation) -> Answer {
-        let Self { mut answer, untested, unaccepted, .. } = self;
+    pub(super) fn finish(self, observation: &Observation, inventory: &Inventory) -> Answer {
+        let Self { mut answer, unaccepted, .. } = self;
         answer.objections.extend(unaccepted);
-        Answer { yes: answer.is_yes(), answer, untested, shared_machine: None, observation }
+        answer.add_hosts(observation, inventory);
+        answer
     }
 }

@@ -11,11 +11,11 @@ use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::ports::{PortError, ProcessState, StopNode};
 use kwdb_scale_core::request::NodeRef;
-use kwdb_scale_core::safety::{Question, safe_to_wipe_with};
+use kwdb_scale_core::safety::{Answer, Question, Untested, safe_to_wipe_with};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use super::fuller_copies::Counting;
-use super::{Answer, Draft, Gap, SOON, Untested};
+use super::{Draft, Gap, SOON};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Why};
@@ -125,7 +125,7 @@ impl Cluster {
                     .evidence
                     .extend(self.ways_to_ask_for_newest_stores(&request.nodes, &observation));
             }
-            Ok(draft.finish(observation))
+            Ok(draft.finish(&observation, &self.inventory()))
         })
     }
 

@@ -148,9 +148,9 @@ async fn planned_repair() -> (Cluster, kwdb_scale::Plan) {
 
 #[tokio::test]
 async fn plan_of_a_repair_says_that_it_cannot_be_paused() {
-    let (cluster, plan) = planned_repair().await;
+    let (_, plan) = planned_repair().await;
 
-    assert_eq!(cluster.may_suspend(&plan).unwrap_err().to_json()["reason"], "cannot_pause");
+    assert_eq!(kwdb_scale::Operation::may_suspend(&plan).unwrap_err().to_json()["reason"], "cannot_pause");
 }
 
 #[tokio::test]

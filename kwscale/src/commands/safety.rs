@@ -43,7 +43,7 @@ pub(crate) async fn ok_to_stop(
 
     let cluster = open(global).await?;
     let answer = cluster.ok_to_stop(request).await?;
-    let exit = print_answer(ui, &cluster, &answer)?;
+    let exit = print_answer(ui, &answer)?;
 
     let mut words = vec!["ok-to-stop".to_owned(), quoted_words(nodes)];
     words.extend(wait.map(|wait| format!("--wait {}s", wait.as_secs())));
@@ -70,7 +70,7 @@ pub(crate) async fn safe_to_wipe(
 
     let cluster = open_with(global, journal).await?;
     let answer = cluster.safe_to_wipe_with_progress(request, report_progress(ui)).await?;
-    let exit = print_answer(ui, &cluster, &answer)?;
+    let exit = print_answer(ui, &answer)?;
 
     let mut words = vec!["safe-to-wipe".to_owned(), quoted_words(nodes)];
     words.extend(counts_rows.then(|| "--count-rows".to_owned()));
@@ -95,13 +95,12 @@ fn suggest_acceptance(ui: &Ui, answer: &Answer, accepted: &[Untested], question:
     ));
 }
 
-fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Failure> {
+fn print_answer(ui: &Ui, answer: &Answer) -> Result<Exit, Failure> {
     if ui.json() {
         ui.print_json(&JsonAnswer { schema: "kwscale.answer/v1", answer })?;
     } else {
         // Host names are added to node ids only on a terminal, which is when the output has a size.
-        let names =
-            ui.stdout_size().map(|_| Names::from_observation(answer.observation(), &cluster.inventory()));
+        let names = ui.stdout_size().map(|_| Names::from_hosts(answer.hosts()));
         ui.show(screen::answer(answer, &names.unwrap_or_default()));
     }
     Ok(if answer.is_yes() { Exit::Done } else { Exit::Refused })

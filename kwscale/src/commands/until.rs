@@ -10,7 +10,7 @@ use crate::terminal::Ui;
 use crate::when::clock;
 
 pub(super) fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {
-    Ok(kwdb_scale::Plan::from(plan.clone()).may_suspend()?)
+    Ok(kwdb_scale::Operation::may_suspend(plan)?)
 }
 
 /// Checks that the plan can be paused, and prints when `--until` will pause it.

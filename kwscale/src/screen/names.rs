@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 /// The configured host name of each node.
 #[derive(Debug, Default)]
@@ -23,6 +23,10 @@ impl Names {
         let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
         let map = HostMap::new(observation, inventory);
         Self(nodes.filter_map(|node| Some((node.id, map.host_of(node)?.to_string()))).collect())
+    }
+
+    pub(crate) fn from_hosts(hosts: &BTreeMap<NodeId, HostName>) -> Self {
+        Self(hosts.iter().map(|(node, host)| (*node, host.to_string())).collect())
     }
 
     /// Formats a node as `n5 (node 6)`, or as `node 6` if its host is unknown.

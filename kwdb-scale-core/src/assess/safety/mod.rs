@@ -9,22 +9,28 @@
 //! [`Answer::add_directories`].
 
 mod directories;
+mod machine;
 mod stop;
+mod untested;
 mod wipe;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeMap as _;
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{Finding, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, ProcessState};
-use crate::observation::{Node, Observation};
+use crate::observation::{HostMap, Node, Observation};
+use crate::request::Inventory;
 use crate::topology::{HostName, NodeClass, NodeId};
 
 pub(crate) use directories::{IN_USE_CURE, KEEP_EXPORTS, directory_objections, exports_message};
+pub use machine::SharedMachine;
 pub use stop::{ok_to_stop, ok_to_stop_with};
+pub use untested::Untested;
 pub use wipe::safe_to_wipe_with;
 pub(crate) use wipe::{ASK_OTHER_CLUSTER, KEEP_LAST_COPY, last_copies, safe_to_move, taken_hosts};
 
@@ -39,7 +45,8 @@ pub enum Question {
 }
 
 /// The answer to a [`Question`]. It is yes if there are no objections.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[must_use = "the answer may be no"]
 pub struct Answer {
     /// The question.
     pub question: Question,
@@ -49,12 +56,58 @@ pub struct Answer {
     pub objections: Vec<Finding>,
     /// The facts that were checked, one per line.
     pub evidence: Vec<String>,
+    untested: Vec<Untested>,
+    shared_machine: Option<SharedMachine>,
+    hosts: BTreeMap<NodeId, HostName>,
 }
 
 impl Answer {
     /// Returns `true` if there are no objections.
     pub fn is_yes(&self) -> bool {
         self.objections.is_empty()
+    }
+
+    /// Returns the conditions that could not be tested. A yes lists only those that the request has accepted. After
+    /// a test has failed, further ones are neither tried nor listed.
+    pub fn untested(&self) -> &[Untested] {
+        &self.untested
+    }
+
+    /// Returns the other nodes on the machines of those that were asked to stop. `None` if there are none.
+    ///
+    /// The answer itself is about the named nodes, so check this before a reboot.
+    pub fn shared_machine(&self) -> Option<&SharedMachine> {
+        self.shared_machine.as_ref()
+    }
+
+    /// Returns the hosts of the nodes that are not removed, as far as they are known.
+    pub fn hosts(&self) -> &BTreeMap<NodeId, HostName> {
+        &self.hosts
+    }
+
+    /// Adds the [`hosts`](Self::hosts).
+    pub fn add_hosts(&mut self, observation: &Observation, inventory: &Inventory) {
+        let map = HostMap::new(observation, inventory);
+        for node in observation.nodes.values().filter(|node| node.class != NodeClass::Removed) {
+            if let Some(host) = map.host_of(node) {
+                self.hosts.insert(node.id, host.clone());
+            }
+        }
+    }
+
+    /// Lists a condition as [`untested`](Self::untested). Add an objection too, unless the request accepts it.
+    pub fn add_untested(&mut self, condition: Untested) {
+        if !self.untested.contains(&condition) {
+            self.untested.push(condition);
+        }
+    }
+
+    /// Adds the [`shared_machine`](Self::shared_machine). Call this after the last objection.
+    pub fn add_shared_machine(&mut self, observation: &Observation) {
+        self.shared_machine = SharedMachine::find(observation, &self.nodes, self.is_yes());
+        if let Some(shared) = &self.shared_machine {
+            self.evidence.insert(0, shared.to_string());
+        }
     }
 
     /// Adds the state of a node's process, as its host reports it. The members cannot know this: a node that
@@ -111,7 +164,15 @@ impl Answer {
 
     fn new(question: Question, nodes: &[NodeId]) -> Self {
         let unique: BTreeSet<NodeId> = nodes.iter().copied().collect();
-        Self { question, nodes: unique.into_iter().collect(), objections: Vec::new(), evidence: Vec::new() }
+        Self {
+            question,
+            nodes: unique.into_iter().collect(),
+            objections: Vec::new(),
+            evidence: Vec::new(),
+            untested: Vec::new(),
+            shared_machine: None,
+            hosts: BTreeMap::new(),
+        }
     }
 
     fn add_objection(&mut self, message: impl Into<String>, cure: &str, retry: Retry) {
@@ -160,6 +221,22 @@ impl Question {
             Self::OkToStop => "ok-to-stop",
             Self::SafeToWipe => "safe-to-wipe",
         }
+    }
+}
+
+impl Serialize for Answer {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("yes", &self.is_yes())?;
+        map.serialize_entry("question", &self.question)?;
+        map.serialize_entry("nodes", &self.nodes)?;
+        map.serialize_entry("objections", &self.objections)?;
+        map.serialize_entry("evidence", &self.evidence)?;
+        map.serialize_entry("untested", &self.untested)?;
+        if let Some(shared) = &self.shared_machine {
+            map.serialize_entry("shared_machine", shared)?;
+        }
+        map.end()
     }
 }
 

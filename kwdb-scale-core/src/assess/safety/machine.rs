@@ -2,12 +2,13 @@
 
 use std::fmt;
 
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::safety::ok_to_stop;
-use kwdb_scale_core::topology::NodeId;
 use serde::Serialize;
 
-/// The other nodes on the machines of those that [`Cluster::ok_to_stop`](crate::Cluster::ok_to_stop) was
+use super::stop::ok_to_stop;
+use crate::observation::Observation;
+use crate::topology::NodeId;
+
+/// The other nodes on the machines of those that `Cluster::ok_to_stop` was
 /// asked about.
 ///
 /// Nodes share a machine if they advertise the same host, other than a loopback address.
