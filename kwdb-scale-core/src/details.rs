@@ -15,11 +15,9 @@ use crate::util::port_error::PortErrorKind;
 use crate::version::Version;
 
 /// The name of the check that reports [`Configuration::unheard_seeds`].
-#[doc(hidden)]
 pub const UNHEARD_SEED_CHECK: &str = "seed-unheard";
 
 /// The name of the check that reports [`Configuration::rivals`].
-#[doc(hidden)]
 pub const MISSING_ID_CHECK: &str = "id-missing";
 
 const STREAMS_SINCE: Version = Version::new(3, 0, 0);
@@ -45,32 +43,24 @@ pub struct Details {
     /// record this, so `observe_details` leaves it empty.
     pub stopped: BTreeSet<NodeId>,
     /// Nodes that the caller's journals have removed as gone. They are needed only if such a node runs again.
-    #[doc(hidden)]
     pub gone: BTreeSet<NodeId>,
     /// The addresses at which another cluster has last had a node, by the caller's journals.
-    #[doc(hidden)]
     pub taken: BTreeMap<Address, ClusterId>,
     /// The removed nodes whose removal has found short replicas, by the caller's journals.
-    #[doc(hidden)]
     pub fuller_copies: BTreeSet<NodeId>,
     /// The nodes that were removed after their death, without a comparison of all ranges.
-    #[doc(hidden)]
     pub uncompared: BTreeSet<NodeId>,
     /// The addresses of the hosts that an unfinished operation still needs, each with a sentence that says so.
-    #[doc(hidden)]
     pub needed: BTreeMap<Address, String>,
     /// The error that has kept the caller from reading the journals for the four fields above.
-    #[doc(hidden)]
     pub journals_error: Option<String>,
     /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.
     /// `observe_details` leaves it empty.
     pub paused_by: Option<String>,
     /// The id of the operation that keeps time-series balancing off until the rows are proven, by the caller's
     /// journals.
-    #[doc(hidden)]
     pub balancing_held_by: Option<String>,
     /// The members that a count of an earlier operation has crashed, and that keep this plan from counting.
-    #[doc(hidden)]
     pub earlier_crashes: Vec<Crash>,
     /// The caller's configuration, which checks compare with the cluster. `observe_details` leaves it empty.
     pub configuration: Configuration,
@@ -82,7 +72,6 @@ pub struct Details {
     pub rows: Option<Comparison>,
     /// The transient errors behind unknown facts, here and in the observation. A refusal for such a fact
     /// [may pass](crate::assess::Finding::may_pass).
-    #[doc(hidden)]
     pub transient_errors: BTreeSet<String>,
 }
 

@@ -76,7 +76,6 @@ pub enum Clue {
 impl Clue {
     /// Returns what a host's disks show about a node whose process has ended: that a data disk is read-only
     /// or full, or else only that the process has ended.
-    #[doc(hidden)]
     pub fn of_ended_process(host: &HostFacts) -> Self {
         let file_systems = host.machine.iter().flat_map(|machine| &machine.file_systems);
         let data_file_systems = file_systems.filter(|system| system.purpose != DirectoryUse::External);
@@ -298,13 +297,12 @@ impl Diagnosis {
     }
 }
 
-#[doc(hidden)]
+/// The advice for a single-replica cluster, whose nodes cannot be removed.
 pub const NEEDS_EVERY_STORE: &str = "a single-replica cluster needs every store: a node's data is unavailable while \
     it is down, and only a backup replaces a lost store; to change a machine, move its store, as \"A single-replica \
     cluster\" in docs/operations.md shows";
 
 /// Fits advice to a cluster. With a single replica, no node can be removed, and no rows can be compared.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Adviser {
     is_single_replica: bool,
@@ -312,21 +310,26 @@ pub struct Adviser {
 }
 
 impl Adviser {
+    /// The adviser for a single-replica cluster.
     pub const SINGLE_REPLICA: Self = Self { is_single_replica: true, has_series: false };
 
+    /// Creates the adviser for a cluster with this start mode, and with or without time-series tables.
     pub fn new(mode: Option<&StartMode>, has_series: bool) -> Self {
         Self { is_single_replica: mode == Some(&StartMode::SingleReplica), has_series }
     }
 
+    /// Creates the adviser for an observed cluster.
     pub fn of(obs: &Observation) -> Self {
         Self::new(obs.start_mode().known(), obs.has_series())
     }
 
+    /// Says what is wrong with the named nodes, and what to do.
     pub fn advise(self, diagnosis: Diagnosis, names: &[impl Display]) -> String {
         let for_each = if names.len() > 1 && diagnosis != Diagnosis::NoMajority { "for each, " } else { "" };
         format!("{}; {for_each}{}", diagnosis.describe(names), self.cure(diagnosis))
     }
 
+    /// Says what to do with a node that has this diagnosis.
     pub fn cure(self, diagnosis: Diagnosis) -> String {
         use Diagnosis::{Ended, HostSilent, Replaced, Restarting, Stalled, Unknown};
 
@@ -355,7 +358,6 @@ impl Adviser {
 }
 
 /// Groups nodes by their diagnosis, so that one sentence names all that share a cause.
-#[doc(hidden)]
 pub fn group<T>(diagnosed: impl IntoIterator<Item = (Diagnosis, T)>) -> Vec<(Diagnosis, Vec<T>)> {
     let mut groups: Vec<(Diagnosis, Vec<T>)> = Vec::new();
     for (diagnosis, node) in diagnosed {

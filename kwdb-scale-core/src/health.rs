@@ -74,7 +74,6 @@ pub struct RangeHealth {
 
 impl RangeHealth {
     /// Returns the users' tables that have a range without a quorum, each as `database.table`.
-    #[doc(hidden)]
     pub fn unavailable_tables(&self, obs: &Observation) -> BTreeSet<String> {
         let unavailable = BTreeSet::from_iter(&self.unavailable);
         let ranges = obs.ranges.known().into_iter().flatten();

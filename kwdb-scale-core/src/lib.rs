@@ -121,7 +121,6 @@ pub mod comparison;
 pub mod cure;
 pub mod details;
 pub mod diagnosis;
-#[doc(hidden)]
 pub mod encoding;
 pub mod execute;
 pub mod fact;
@@ -133,7 +132,6 @@ pub mod host_facts;
 mod hosts;
 pub mod installation;
 pub mod journal;
-#[doc(hidden)]
 pub mod logout;
 pub mod observation;
 pub mod observe;

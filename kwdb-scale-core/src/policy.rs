@@ -29,7 +29,6 @@ pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
 /// The setting that decides what happens to time-series rows of one device with the same timestamp.
 pub(crate) const DEDUP_RULE: &str = "ts.dedup.rule";
 /// Above this rate of requests, a query reads a random replica of a time-series range. Zero means never.
-#[doc(hidden)]
 pub const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 /// Lets time-series queries take ranges from the gateway's cache.
 pub(crate) const RANGE_CACHE: &str = "sql.distsql.ts_range_cache.enabled";

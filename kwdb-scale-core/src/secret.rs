@@ -26,7 +26,6 @@ impl Secret {
     ///
     /// # Errors
     /// Fails if the content is not text.
-    #[doc(hidden)]
     pub fn from_password_file(content: Vec<u8>) -> io::Result<Self> {
         Ok(Self::new(decode(content)?.lines().next().unwrap_or_default()))
     }
@@ -50,7 +49,6 @@ impl fmt::Display for Secret {
 }
 
 /// Returns the names of environment variables, each with a placeholder that prints as `[redacted]`.
-#[doc(hidden)]
 pub fn redacted(env: &BTreeMap<String, String>) -> BTreeMap<&str, Secret> {
     env.keys().map(|name| (name.as_str(), Secret::new(""))).collect()
 }

@@ -39,14 +39,16 @@ pub enum Sighting {
 }
 
 /// The inspection of the host that is configured with `address`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Inspected<'a> {
+    /// What the host has reported.
     pub facts: &'a HostFacts,
+    /// The address of its node.
     pub address: &'a Address,
 }
 
 impl<'a> Inspected<'a> {
+    /// Returns what the inspection shows of the node at that address.
     pub fn sighting(self) -> Sighting {
         if !self.facts.signs().allow(self.address) {
             return Sighting::OtherMachine;

@@ -309,7 +309,6 @@ impl fmt::Display for Gateway {
 }
 
 /// Formats node ids as `node 4` or `nodes 4, 5`.
-#[doc(hidden)]
 pub fn format_node_ids(nodes: &[NodeId]) -> String {
     let list: Vec<String> = nodes.iter().map(|n| n.0.to_string()).collect();
     match list.as_slice() {

@@ -82,7 +82,6 @@ pub fn parse_size(text: &str) -> Option<u64> {
 }
 
 /// Returns the message of a caught panic.
-#[doc(hidden)]
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
     panic
         .downcast_ref::<&str>()

@@ -17,7 +17,6 @@ const KEPT_BYTES: usize = 64 << 10;
 /// # Errors
 /// If the command cannot be started, fails, or exceeds its deadline. The message includes the end of both
 /// outputs.
-#[doc(hidden)]
 pub async fn run_hook(mut command: Command) -> Result<(), PortError> {
     command.output_cap = KEPT_BYTES;
     let mut prepared = command_without_secrets(program(&command)?);

@@ -84,7 +84,6 @@ mod text;
 mod transport;
 
 pub use clock::SystemClock;
-#[doc(hidden)]
 pub use hook::run_hook;
 pub use journal::FileJournal;
 pub use journals::FileJournals;

@@ -103,7 +103,6 @@ impl SqlSourceBuilder {
     }
 
     /// Names the seeds that get their whole timeout, however quickly another one answers.
-    #[doc(hidden)]
     pub fn awaited_seeds(mut self, seeds: BTreeSet<Address>) -> Self {
         self.awaited_seeds = seeds;
         self

@@ -13,8 +13,7 @@ use crate::source::SqlSource;
 /// The time of a statement, unless the source has a longer deadline.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// Logs no statement, because one may hold a user's values.
-#[doc(hidden)]
+/// The connection of a rewrite of rows. It logs no statement, because one may hold a user's values.
 pub struct RewriteSession {
     source: SqlSource,
     gateway: Address,
@@ -22,6 +21,7 @@ pub struct RewriteSession {
 }
 
 impl RewriteSession {
+    /// Creates a session with a gateway. It connects for its first statement.
     pub fn new(source: SqlSource, gateway: Address) -> Self {
         Self { source, gateway, connection: None }
     }

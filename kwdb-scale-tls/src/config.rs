@@ -61,7 +61,6 @@ impl Secure {
     /// Like [`client_config`](Self::client_config), for the shared store of `kwdb-scale-sql`. It also accepts
     /// a server's certificate that is identical to one of the CA certificates. A handshake that fails with
     /// [`rustls::Error::General`] has the cause and the cure as its text.
-    #[doc(hidden)]
     pub fn store_client_config(&self) -> Result<ClientConfig, PortError> {
         let standard =
             WebPkiServerVerifier::builder_with_provider(Arc::new(read_roots(&self.ca)?), provider())

@@ -167,7 +167,6 @@ impl ClusterBuilder {
 
     /// Returns the files on this machine that the configuration names, and those in its directories of certificates
     /// and of journals.
-    #[doc(hidden)]
     pub fn files(&self) -> Vec<PathBuf> {
         self.spec.files(self.directory.as_deref().unwrap_or(Path::new(".")))
     }

@@ -232,7 +232,6 @@ impl Cluster {
     }
 
     /// Observes the cluster, unless it is silent for a few seconds.
-    #[doc(hidden)]
     pub async fn observe_briefly(&self) -> Option<Observation> {
         unless_silent(OPTIONAL_READ_DEADLINE, tokio::time::sleep, self.observe()).await?.ok()
     }

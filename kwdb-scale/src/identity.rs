@@ -168,7 +168,6 @@ impl Cluster {
 
     /// Fails if the configuration has no id, and its newest operation is an unfinished one of another cluster at
     /// the same addresses. A wrong route is then likelier than a rebuilt cluster.
-    #[doc(hidden)]
     pub async fn must_not_be_astray(&self) -> Result<(), Error> {
         // A shared store may be down, and must not delay a recommission.
         if !self.0.ownership.evidence().may_be_astray() {

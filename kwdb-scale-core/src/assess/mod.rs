@@ -28,7 +28,6 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use batches::{AT_ONCE_CHECK, most_at_once};
 use checks::Subject;
-#[doc(hidden)]
 pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, catalogue, risks};
 pub(crate) use checks::{

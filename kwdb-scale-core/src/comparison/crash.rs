@@ -50,7 +50,6 @@ impl Crash {
 
     /// Returns `false` if the node is removed, or if the process that was counted is live again, so that it was only
     /// frozen or cut off. `seen_at` is the time of the count's end.
-    #[doc(hidden)]
     pub fn stands(&self, obs: &Observation, seen_at: Timestamp, now: Timestamp) -> bool {
         let Some(node) = obs.nodes.get(&self.node) else { return true };
         let has_outlived_count = now >= later(seen_at, UNTIL_CRASH_SHOWS)
@@ -59,7 +58,7 @@ impl Crash {
         node.class != NodeClass::Removed && !has_outlived_count
     }
 
-    #[doc(hidden)]
+    /// Says what has happened, for a person.
     pub fn describe(&self) -> String {
         format!(
             "{} went down while its rows were counted; if its time-series files are damaged, each count and each \
@@ -68,7 +67,7 @@ impl Crash {
         )
     }
 
-    #[doc(hidden)]
+    /// Says what a person should do with the node.
     pub fn cure(&self) -> String {
         let mut cure = String::from(if self.may_stay_off {
             "read logs/TsEngine.log in its store; you may leave it off and replace it with --gone, and keep its store"

@@ -7,7 +7,6 @@ use crate::topology::RangeId;
 
 /// The occasion of a comparison, which limits its time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub enum Effort {
     /// A person has asked for all ranges.
     Full,

@@ -13,7 +13,6 @@
 mod counts;
 mod crash;
 mod effort;
-#[doc(hidden)]
 pub mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,12 +41,10 @@ pub const CRASH_CHECK: &str = "count-crashed";
 /// The name of the check that reports [failed counts](Comparison::failed).
 pub const FAILURE_CHECK: &str = "count-failed";
 /// The name of the note that every plan has whose rows were compared.
-#[doc(hidden)]
 pub const EXTENT_CHECK: &str = "rows-compared";
 /// The name of the note that the plan of a repair has if it compared every range.
 pub(crate) const ALL_COMPARED_CHECK: &str = "rows-all-compared";
 /// The checks that rest on a comparison, so that only another one can change their findings.
-#[doc(hidden)]
 pub const CHECKS: [&str; 4] = [CHECK, UNSETTLED_CHECK, CRASH_CHECK, FAILURE_CHECK];
 
 const MOST_TABLES: usize = 5;
@@ -152,7 +149,6 @@ impl Comparison {
 
     /// Returns `true` if a later comparison could reach something that this one has left out. None can if rows
     /// cannot be counted here, or if a zone gives its ranges too few replicas.
-    #[doc(hidden)]
     pub fn may_reach_more_later(&self) -> bool {
         self.has_passing_gap
     }
@@ -173,7 +169,6 @@ impl Comparison {
     }
 
     /// Returns `true` if every range that is not `excepted` was found equal. `obs` is from before the comparison.
-    #[doc(hidden)]
     pub fn are_all_equal_except(&self, obs: &Observation, excepted: impl Fn(&RangeRow) -> bool) -> bool {
         let is_covered = |range: &&RangeRow| excepted(range) || self.has_found_equal(range.range_id);
         self.are_all_ranges(series_ranges(obs).filter(is_covered).count())
@@ -184,7 +179,7 @@ impl Comparison {
         self.ranges == Some(count)
     }
 
-    #[doc(hidden)]
+    /// Returns `true` if a count has found all replicas of the range equal.
     pub fn has_found_equal(&self, range: RangeId) -> bool {
         self.equal.contains(&range)
     }
@@ -228,7 +223,6 @@ impl Comparison {
     }
 
     /// Returns the ranges that would refuse a change, those with the best evidence first.
-    #[doc(hidden)]
     pub fn doubted_ranges(&self) -> Vec<RangeId> {
         let short = self.short.iter().map(|replica| replica.range);
         let failed = self.failed.iter().map(|count| count.range);
@@ -349,7 +343,6 @@ pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> V
 }
 
 /// Returns the time-series ranges, except those of dropped databases.
-#[doc(hidden)]
 pub fn series_ranges(obs: &Observation) -> impl Iterator<Item = &RangeRow> {
     obs.ranges.known().into_iter().flatten().filter(|range| range.is_series() && !range.is_dropped_series())
 }

@@ -30,7 +30,6 @@ pub use machine::{
     Space, System, UNIT, Unit, Writable,
 };
 pub use network::{LocalNetwork, PortState};
-#[doc(hidden)]
 pub use process::{DEFAULT_STORE, OtherService, Surroundings};
 pub(crate) use process::{RC_LOCAL_CURE, is_rc_local};
 pub(crate) use setup::Setup;
@@ -289,7 +288,6 @@ pub struct HostFacts {
 
 impl HostFacts {
     /// Drops the facts that change on their own: the machine's time, free space and processes.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_volatile(mut self) -> Self {
         self.machine = None;
@@ -320,7 +318,6 @@ impl HostFacts {
     }
 
     /// Returns the host's error if the inspection has not run to its end, so that most facts are unknown.
-    #[doc(hidden)]
     pub fn failure(&self) -> Option<&str> {
         self.setup.failure.as_deref()
     }
@@ -333,7 +330,6 @@ impl HostFacts {
 
     /// Translates the start `command` of a node in the container that KWDB's installer made: the container's
     /// paths and ports become those of the machine. Returns `None` for any other node.
-    #[doc(hidden)]
     pub fn command_on_machine(&self, command: &StartCommand) -> Option<StartCommand> {
         let mapping = self.setup.mapping.as_ref()?;
         if command.program() != Some(compose::PROGRAM) {
@@ -397,7 +393,6 @@ impl HostFacts {
     /// Returns `true` if `process` is this host's node: it holds the lock file of a configured store, or was
     /// started with the path of one. If the host's commands run inside a container, only the path counts,
     /// because process ids differ there.
-    #[doc(hidden)]
     pub fn runs_as(&self, process: &NodeProcess) -> bool {
         let is_in_container = self.machine.as_deref().is_some_and(|machine| machine.inside);
         let mut processes_using_stores = self.users.known().into_iter().flatten();

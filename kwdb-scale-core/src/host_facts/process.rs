@@ -10,11 +10,9 @@ use crate::util::quote::quote;
 
 /// The store of a node without `--store`, relative to its working directory (`defaultStorePath`,
 /// server/config.go).
-#[doc(hidden)]
 pub const DEFAULT_STORE: &str = "kwbase-data";
 
 /// The facts about a process that [`NodeProcess`] has no fields for.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Surroundings {
     /// Its working directory. Only its user and root can read that.
@@ -27,11 +25,15 @@ pub struct Surroundings {
 }
 
 /// A service that may restart a node, and that an operation does not stop.
-#[doc(hidden)]
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum OtherService {
     /// A unit of a user's own service manager.
-    User { unit: String, user: String },
+    User {
+        /// The name of the unit.
+        unit: String,
+        /// The account that the manager runs for.
+        user: String,
+    },
     /// A unit of the system that may run more than the node.
     System(String),
 }
@@ -91,7 +93,6 @@ impl Surroundings {
 
 impl HostFacts {
     /// Returns the process of the node that advertises `address`, by its flags or by the configured stores.
-    #[doc(hidden)]
     pub fn process_at(&self, address: &Address) -> Option<&NodeProcess> {
         let processes = self.machine.as_deref()?.processes.known()?;
         let candidates =
@@ -101,7 +102,6 @@ impl HostFacts {
     }
 
     /// Returns the further facts about a process. A saved observation has none.
-    #[doc(hidden)]
     pub fn surroundings(&self, process: &NodeProcess) -> Surroundings {
         self.setup.processes.get(&process.pid).cloned().unwrap_or_default()
     }

@@ -140,7 +140,6 @@ pub struct Ledger {
     pub(super) is_balancing_held: bool,
     pub(super) is_data_safe: bool,
     /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
-    #[doc(hidden)]
     pub is_outdated: bool,
 }
 
@@ -400,14 +399,12 @@ impl Ledger {
     }
 
     /// Returns the RPC addresses at which this operation may have started a node.
-    #[doc(hidden)]
     pub fn started_addresses(&self) -> impl Iterator<Item = &Address> {
         self.started.iter().filter_map(|host| Some(&self.plan.request.inventory.hosts.get(host)?.address))
     }
 
     /// Returns the nodes that must never start on their stores again, because this operation has marked them
     /// or left them as gone. It need not have ended.
-    #[doc(hidden)]
     pub fn given_up_as_gone(&self) -> BTreeSet<NodeId> {
         let marked = self.plan.gone().into_iter().filter(|node| self.marked.contains(node));
         marked.filter(|node| !self.cleared_marks.contains(node)).chain(self.lost.iter().copied()).collect()
@@ -569,7 +566,6 @@ impl Ledger {
     }
 
     /// Returns the nodes whose mark was sent, and may or may not have been set.
-    #[doc(hidden)]
     pub fn unanswered_marks(&self) -> BTreeSet<NodeId> {
         let marks = self.begun.iter().flat_map(|act| match act {
             Act::Mark { nodes } | Act::MarkGone { nodes } => nodes.as_slice(),

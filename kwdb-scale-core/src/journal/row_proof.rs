@@ -39,7 +39,6 @@ impl Ledger {
     }
 
     /// Returns `true` if the operation has found the replicas of every time-series range equal.
-    #[doc(hidden)]
     pub fn are_all_rows_equal(&self) -> bool {
         self.row_proof == RowProof::Proven { is_complete: true }
     }

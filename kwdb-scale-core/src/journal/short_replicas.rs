@@ -15,7 +15,6 @@ use crate::warning::{Warning, WarningKind};
 
 impl Record {
     /// Returns `true` for the record of a short replica that a comparison has found.
-    #[doc(hidden)]
     pub fn reports_short_replica(&self) -> bool {
         matches!(self, Self::SettingFound { name, .. } if name == SHORT_REPLICA)
     }

@@ -13,7 +13,6 @@ use crate::request::Inventory;
 use crate::topology::{Address, ClusterId, HostName, NodeClass, NodeId};
 
 /// A machine that has answered for a host, but is another one, or may be.
-#[doc(hidden)]
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Mismatch {
     host: HostName,
@@ -138,7 +137,6 @@ fn has_moved_store(facts: &HostFacts, node: NodeId) -> bool {
 
 impl Observation {
     /// Says so if a store's log names another cluster. That proves no mistake, because machines are reused.
-    #[doc(hidden)]
     pub fn describe_foreign_log(&self, facts: &HostFacts) -> Option<String> {
         let ours = self.cluster_id.known()?;
         let other = facts.setup.logged_clusters.iter().find(|logged| *logged != ours)?;
@@ -149,7 +147,6 @@ impl Observation {
     }
 
     /// Says why a host that was asked could not show that it belongs to this cluster, unless a store's log does.
-    #[doc(hidden)]
     pub fn describe_unproven_site(&self, facts: &HostFacts) -> Option<String> {
         if self.cluster_id.known().is_some_and(|ours| facts.setup.logged_clusters.contains(ours)) {
             return None;

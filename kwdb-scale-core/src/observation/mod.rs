@@ -17,7 +17,6 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use host_map::HostMap;
-#[doc(hidden)]
 pub use identity::Mismatch;
 pub use means::Means;
 
@@ -421,8 +420,7 @@ impl Observation {
     /// Returns the other nodes that are up and share a machine with one of `nodes`, as `10.0.0.5:26258` does
     /// with `10.0.0.5:26257`. Loopback addresses do not count, because such a cluster has only one machine
     /// anyway.
-    #[doc(hidden)]
-    pub fn others_on_machines_of(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+    pub(crate) fn others_on_machines_of(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let named = nodes.iter().filter_map(|id| self.nodes.get(id));
         let machines = BTreeSet::from_iter(named.filter_map(Node::machine));
 

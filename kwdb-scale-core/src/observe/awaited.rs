@@ -27,7 +27,6 @@ impl Awaited {
 
     /// Returns the errors so far that may not recur, for
     /// [`Details::transient_errors`](crate::details::Details::transient_errors).
-    #[doc(hidden)]
     pub fn transient_errors(&self) -> BTreeSet<String> {
         self.calls().transient_errors.clone()
     }

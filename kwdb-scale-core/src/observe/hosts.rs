@@ -24,7 +24,6 @@ const MODELS: usize = 3;
 /// to install.
 ///
 /// With a clock, reading the CA has a deadline.
-#[doc(hidden)]
 pub async fn observe_hosts(
     observation: &mut Observation,
     lifecycle: Option<&dyn NodeLifecycle>,

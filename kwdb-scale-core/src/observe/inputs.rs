@@ -45,7 +45,6 @@ impl Checks {
 }
 
 /// The inputs that only the caller has.
-#[doc(hidden)]
 #[async_trait]
 pub trait Caller: Send + Sync {
     /// Adds the caller's configuration and journals.
@@ -74,7 +73,6 @@ pub trait Caller: Send + Sync {
 
 /// Runs the checks that precede a plan for `request`. First reads what they need beyond `observation`, such
 /// as the cluster's `Details`.
-#[doc(hidden)]
 pub async fn check_for_plan(
     ports: &Ports,
     observation: &Observation,

@@ -91,7 +91,6 @@ pub async fn observe(
 ///
 /// # Errors
 /// As [`observe`].
-#[doc(hidden)]
 pub async fn observe_through(
     facts: &dyn FactSource,
     rules: &SeedRules,
@@ -109,7 +108,6 @@ pub async fn observe_through(
 ///
 /// # Errors
 /// As [`observe`].
-#[doc(hidden)]
 pub async fn observe_by_sql(
     facts: &dyn FactSource,
     rules: &SeedRules,
@@ -190,7 +188,6 @@ fn may_be_stranger(facts: &dyn FactSource, rules: &SeedRules, observation: &Obse
 ///
 /// # Errors
 /// As [`observe`].
-#[doc(hidden)]
 pub async fn observe_nodes(facts: &dyn FactSource, rules: &SeedRules) -> Result<Observation, ObserveError> {
     let avoided = AvoidedGateways::default();
     let Primary { address: primary, mut replies, .. } =
@@ -203,7 +200,6 @@ pub async fn observe_nodes(facts: &dyn FactSource, rules: &SeedRules) -> Result<
 
 /// Asks all live members whether `lost` is the only node that is down. Returns `true` if most members are
 /// witnesses, each witness sees `lost` down and all other members live, and nobody sees `lost` live.
-#[doc(hidden)]
 pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation, lost: NodeId) -> bool {
     let members = observation.of_class(NodeClass::Member);
     let gateways =
@@ -219,7 +215,6 @@ pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation
 ///
 /// # Errors
 /// As [`observe`].
-#[doc(hidden)]
 pub async fn observe_id(facts: &dyn FactSource, rules: &SeedRules) -> Result<ClusterId, ObserveError> {
     let ask = |seed: Address| async move {
         rules.accept_unless_stranger(facts.fetch(&seed, &Query::Cluster).await?)

@@ -18,7 +18,6 @@ use crate::util::time::later;
 const SILENCE: SignedDuration = SignedDuration::from_millis(250);
 
 /// The rules by which seeds are asked and accepted.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct SeedRules {
     /// The cluster to read. Seeds of any other are skipped.
@@ -37,11 +36,11 @@ pub struct SeedRules {
 }
 
 /// The cluster for which each seed has last answered. Clones share it.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct SeedAnswers(Arc<Mutex<BTreeMap<Address, ClusterId>>>);
 
 impl SeedAnswers {
+    /// Returns the cluster for which the seed has last answered.
     pub fn of(&self, seed: &Address) -> Option<ClusterId> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(seed).cloned()
     }

@@ -10,7 +10,6 @@ use crate::rows::Query;
 use crate::topology::Address;
 
 /// Sends the queries to one gateway in turn, and stops at the first that fails.
-#[doc(hidden)]
 pub fn survey<'a>(
     facts: &'a dyn FactSource,
     gateway: &'a Address,

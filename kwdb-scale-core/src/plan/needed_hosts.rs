@@ -7,7 +7,6 @@ use crate::topology::HostName;
 impl Plan {
     /// Returns the hosts that must stay on for the steps from `index` on, each with the reason. `inventory` is the
     /// current one, which a resume would use.
-    #[doc(hidden)]
     pub fn hosts_needed_from<'a>(
         &'a self,
         index: usize,

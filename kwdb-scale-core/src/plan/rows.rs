@@ -8,7 +8,6 @@ use crate::comparison::{ALL_COMPARED_CHECK, EXTENT_CHECK};
 
 impl Plan {
     /// Returns `true` for a repair whose plan has counted rows, but is not known to have reached every range.
-    #[doc(hidden)]
     pub fn has_only_sampled_rows(&self) -> bool {
         self.has_counted_rows() && !self.findings.iter().any(|finding| finding.check == ALL_COMPARED_CHECK)
     }

@@ -39,7 +39,6 @@ impl fmt::Display for Plan {
 
 impl Plan {
     /// Returns the line that asks for the [consent](Self::consent), if the plan needs one.
-    #[doc(hidden)]
     pub fn describe_consent(&self) -> Option<String> {
         let is_foreign = self.findings.iter().any(|finding| finding.check == Mismatch::FOREIGN_LOG_CHECK);
         let data = if is_foreign { "old data, which may be that of another cluster," } else { "old data" };

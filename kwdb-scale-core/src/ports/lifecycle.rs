@@ -195,7 +195,6 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// Looks up DNS names on a host that this crate's scripts have inspected. Read-only. A name that does not
     /// exist gets an empty list of addresses, and a name whose lookup fails is left out. The default returns
     /// an empty map.
-    #[doc(hidden)]
     async fn resolve(
         &self,
         host: &HostName,

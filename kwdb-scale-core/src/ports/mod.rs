@@ -10,7 +10,6 @@
 mod certificates;
 mod clock;
 mod control;
-#[doc(hidden)]
 pub mod distance;
 mod facts;
 mod hooks;

@@ -40,7 +40,6 @@ pub trait SharedStore: Journals + OperationLock {
     async fn is_pause_requested(&self) -> Result<bool, PortError>;
 
     /// Describes the store for a status. The default returns an empty description.
-    #[doc(hidden)]
     async fn describe(&self) -> Result<StoreDescription, PortError> {
         Ok(StoreDescription::default())
     }
@@ -75,7 +74,6 @@ mockall::mock! {
 }
 
 /// What a status shows about a shared store.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct StoreDescription {
     /// The place of the lock, for people to compare between machines.

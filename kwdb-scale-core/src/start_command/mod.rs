@@ -82,7 +82,6 @@ impl StartCommand {
     }
 
     /// Like [`flags`](Self::flags), with `--listen-addr` in place of `--host` and `--port`, and so on.
-    #[doc(hidden)]
     pub fn current_flags(&self) -> Vec<(String, String)> {
         Arguments::parse(&self.args).without_old_flags().flags
     }

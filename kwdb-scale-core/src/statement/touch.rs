@@ -20,13 +20,11 @@ pub fn lease_holder_sql(key: &str) -> String {
 }
 
 /// The inverse of [`keys_sql`], for the simulated server.
-#[doc(hidden)]
 pub fn query_of(text: &str) -> Option<Query> {
     guess_queries_with_arguments(text).into_iter().find(|query| keys_sql(query).as_deref() == Some(text))
 }
 
 /// The inverse of [`lease_holder_sql`], for the simulated server.
-#[doc(hidden)]
 pub fn key_of(text: &str) -> Option<&str> {
     text.split('\'').nth(1).filter(|key| lease_holder_sql(key) == text)
 }

@@ -152,7 +152,6 @@ impl PortError {
 }
 
 /// Returns the error for a member's address at which another cluster answers. That counts as a missing route.
-#[doc(hidden)]
 pub fn other_cluster_error(address: impl Display, found: impl Display, expected: impl Display) -> PortError {
     let message = format!(
         "{address}: cluster {} answers there instead of {expected}; route that address to the right site",

@@ -394,7 +394,6 @@ impl Lab {
 
     /// Freezes or thaws a simulated node. Simulated nodes communicate inside the model, so cutting the
     /// network alone would not isolate one.
-    #[doc(hidden)]
     pub fn freeze(&self, name: &str, frozen: bool) -> Result<(), LabError> {
         if self.info.real || !self.runs(name)? {
             return Ok(());

@@ -35,7 +35,6 @@ impl World {
     }
 
     /// Lets a call take until this time, while other calls and deadlines go on.
-    #[doc(hidden)]
     pub async fn wait_for_answer(&self, until: jiff::Timestamp) {
         // The clock advances in small steps while this count is above zero. Dropping `_call` lowers it.
         self.silent_calls().fetch_add(1, Ordering::Relaxed);

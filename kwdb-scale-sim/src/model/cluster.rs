@@ -210,7 +210,6 @@ impl Cluster {
 
     /// Moves the clock forward without simulating that time. Nothing ages, so use this only for a cluster at
     /// rest.
-    #[doc(hidden)]
     pub fn skip(&mut self, span: Duration) {
         // Every time in the model is an offset from the base time, so all of them move with it.
         self.config.base_time = self.timestamp(nanos(span));

@@ -77,13 +77,11 @@ pub use cluster::Cluster;
 pub(crate) use cluster::uuid;
 pub use config::{Config, Security, Timings};
 pub use enqueue::{Enqueue, EnqueueRun};
-#[doc(hidden)]
 pub use hold::Gate;
 pub(crate) use hold::Hold;
 pub use membership::MembershipStatus;
 pub use network::Link;
 pub(crate) use relocation::Relocation;
-#[doc(hidden)]
 pub use rewrites::RewriteStatement;
 pub(crate) use settings::parse_duration;
 pub(crate) use types::MarkChange;

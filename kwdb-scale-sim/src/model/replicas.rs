@@ -45,7 +45,6 @@ impl Cluster {
 
     /// Returns the ranges that have dropped a live replica which they needed, since the last call. Each comes
     /// with the nodes that were down and kept theirs.
-    #[doc(hidden)]
     pub fn take_weakened_ranges(&mut self) -> BTreeMap<RangeId, Vec<NodeId>> {
         std::mem::take(&mut self.weakened)
     }

@@ -13,7 +13,6 @@ const ROW_TIME: Timestamp = Timestamp::constant(1_767_225_600, 0);
 type TextRows = Vec<Vec<Option<String>>>;
 
 /// A statement of a rewrite, as far as the model needs to understand it.
-#[doc(hidden)]
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RewriteStatement {
     kind: Kind,
@@ -61,6 +60,7 @@ impl RewriteStatement {
         })
     }
 
+    /// Returns `true` if the statement writes rows.
     pub fn is_insert(&self) -> bool {
         self.kind == Kind::Insert
     }
@@ -123,7 +123,6 @@ impl Cluster {
 
     /// Runs the insert of a rewrite, and returns the number of rows that it has written. As in KWDB, its second scan
     /// must read a replica that lacks them.
-    #[doc(hidden)]
     pub fn insert_missing_rows(
         &mut self,
         gateway: &Address,
@@ -138,7 +137,6 @@ impl Cluster {
     }
 
     /// Answers a query of a rewrite, as text.
-    #[doc(hidden)]
     pub fn answer_rewrite(
         &mut self,
         gateway: &Address,

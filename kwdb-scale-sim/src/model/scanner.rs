@@ -60,7 +60,6 @@ impl Cluster {
     }
 
     /// Lets the scanner of a range's leaseholder reach it now.
-    #[doc(hidden)]
     pub fn scan_now(&mut self, range: RangeId) {
         let index = self.ranges.iter().position(|other| other.id == range.0);
         if let Some((index, holder)) = index.and_then(|index| Some((index, self.leaseholder_of(index)?))) {

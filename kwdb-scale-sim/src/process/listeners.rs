@@ -140,7 +140,6 @@ pub fn refusing_address() -> io::Result<(TcpSocket, Address)> {
 /// While the sockets are kept, Linux gives these ports to no outgoing connection and to no program that asks
 /// for any free port. A server can listen there if it sets `SO_REUSEADDR`, and until then connections are
 /// refused.
-#[doc(hidden)]
 pub fn reserve_addresses(count: usize) -> io::Result<(Vec<TcpSocket>, Vec<Address>)> {
     let reserve = |_| {
         let socket = TcpSocket::new_v4()?;

@@ -65,7 +65,6 @@ impl SshHost {
 
     /// Creates a host whose commands and file transfers run on this machine, for use with sudo. It has no
     /// connection, so it supports neither `connect`, nor `probe`, nor a terminal.
-    #[doc(hidden)]
     pub fn this_machine() -> Self {
         Self { is_this_machine: true, ..Self::new("", "", HostKeyPolicy::Strict { files: Vec::new() }) }
     }

@@ -29,7 +29,6 @@ impl Cluster {
     }
 
     /// Describes who holds the lock, unless that is an operation of another cluster.
-    #[doc(hidden)]
     pub async fn lock_holder(&self) -> Option<String> {
         let holder = self.ports().lock.holder().await.ok()??;
         match self.running_in_folder() {

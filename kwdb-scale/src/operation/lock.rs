@@ -136,7 +136,6 @@ impl Cluster {
     }
 
     /// Converts an error from taking the lock. Returns [`Error::Busy`] only if another operation holds it.
-    #[doc(hidden)]
     pub fn lock_error(&self, error: PortError) -> Error {
         let running = self.running_in_folder();
         if error.kind() != PortErrorKind::Denied {

@@ -40,7 +40,6 @@ pub struct EventFilter {
 impl EventFilter {
     /// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the
     /// duration.
-    #[doc(hidden)]
     pub const MIN_BYTES_SHOWN: u64 = 256 << 20;
 
     /// Returns `true` if the event should be shown. Call it once for each event, in order.

@@ -59,7 +59,6 @@ impl<'a> ReviewRequest<'a> {
     }
 
     /// Uses the comparison of an earlier review, if there is one, instead of counting rows again.
-    #[doc(hidden)]
     pub fn reusing(self, rows: Option<Comparison>) -> Self {
         self.rows.set(rows);
         self

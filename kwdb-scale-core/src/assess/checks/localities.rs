@@ -286,7 +286,6 @@ fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Returns `true` if the live members can hold all ranges so that no zone has most replicas of one.
-#[doc(hidden)]
 pub fn survives_loss_of_a_zone(obs: &Observation) -> Fact<bool> {
     let members = Vec::from_iter(obs.of_class(NodeClass::Member));
     let localities = Vec::from_iter(members.iter().filter_map(|node| Some(node.locality.known()?.tiers())));

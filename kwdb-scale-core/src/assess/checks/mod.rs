@@ -202,21 +202,18 @@ impl Check {
     };
 
     /// Returns `true` if the caller runs this check and reports its findings.
-    #[doc(hidden)]
     pub fn is_run_by_caller(&self) -> bool {
         self.inputs.contains(&Input::Caller)
     }
 
     /// Returns `true` if the check's row declares the input of this name. For our tests.
     #[cfg(feature = "mock")]
-    #[doc(hidden)]
     pub fn declares(&self, input: &str) -> bool {
         self.inputs.iter().any(|declared| format!("{declared:?}") == input)
     }
 
     /// Describes what the check does in a repair, for `docs/reference/checks.md`.
     #[cfg(feature = "mock")]
-    #[doc(hidden)]
     pub fn describe_repair(&self) -> &'static str {
         match self.repair {
             InRepair::Same => "never refuses",

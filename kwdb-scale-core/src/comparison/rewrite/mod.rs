@@ -26,6 +26,7 @@ const FIRST_RELEASE: Version = Version::new(3, 1, 0);
 /// A rate of requests, above which a range lets any replica answer.
 pub const ANY_REPLICA: &str = "0.000001";
 
+/// The start and the end of a span of time.
 pub type Window = (Bound<Timestamp>, Bound<Timestamp>);
 
 /// The reason why rows must not be written again in a cluster.

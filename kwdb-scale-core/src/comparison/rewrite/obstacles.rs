@@ -8,14 +8,19 @@ use crate::policy::{RANGE_CACHE, TS_REBALANCE};
 use crate::rows::Query;
 use crate::topology::{NodeClass, NodeId};
 
+/// A reason why no row may be written now.
 #[derive(Debug)]
 pub struct Obstacle {
+    /// The name of the check.
     pub check: &'static str,
+    /// What is wrong.
     pub message: String,
+    /// What a person should do.
     pub cure: String,
 }
 
 impl Obstacle {
+    /// Returns the obstacle of a gateway that does not answer.
     pub fn unreadable(why: &str) -> Self {
         let message = format!("the member that it asks does not answer, and may be down: {why}");
         Self {
@@ -30,6 +35,7 @@ impl Obstacle {
         Self { check: "rewrite-supported", message: why.to_string(), cure }
     }
 
+    /// Returns an obstacle if a count has crashed a member.
     pub fn of_crash(comparison: &Comparison) -> Option<Self> {
         let crash = comparison.crashes.first()?;
         Some(Self { check: CRASH_CHECK, message: crash.describe(), cure: crash.cure() })

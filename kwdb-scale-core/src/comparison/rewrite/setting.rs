@@ -4,6 +4,7 @@ use super::ANY_REPLICA;
 use crate::observation::Observation;
 use crate::policy::FOLLOWER_READS;
 
+/// Returns the statement that gives the setting its default.
 pub fn reset_statement() -> String {
     format!("RESET CLUSTER SETTING {FOLLOWER_READS};")
 }
@@ -13,6 +14,7 @@ pub fn is_on(observation: &Observation) -> bool {
     value_in(observation).is_some_and(is_ours)
 }
 
+/// Returns the value of the setting, if it is known.
 pub fn value_in(observation: &Observation) -> Option<f64> {
     observation.setting(FOLLOWER_READS).known().copied().flatten()?.parse().ok()
 }

@@ -32,6 +32,7 @@ pub const SESSION: [&str; 3] =
 /// The replicas from which rows are copied.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Source {
+    /// The nodes that hold them.
     pub nodes: BTreeSet<NodeId>,
     /// `true` if a row is also copied over one with other values.
     pub overwrites: bool,
@@ -85,6 +86,7 @@ impl Table {
         Ok(Self { name, time, columns, windows: vec![window], devices: None })
     }
 
+    /// Returns the part that lies in a span of time.
     #[must_use]
     pub fn within(&self, window: impl RangeBounds<Timestamp>) -> Self {
         let mut part = self.clone();
@@ -92,6 +94,7 @@ impl Table {
         part
     }
 
+    /// Returns the part that belongs to these devices.
     #[must_use]
     pub fn of_devices(self, devices: Vec<String>) -> Self {
         Self { devices: Some(devices), ..self }

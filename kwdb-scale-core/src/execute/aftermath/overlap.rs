@@ -75,7 +75,6 @@ impl Ledger {
     /// are the ones that it has changed for good. If it is unfinished, that is
     /// `server.time_until_store_dead`, while it has that lowered for a repair. In any state, it includes
     /// time-series balancing while that is [held](Self::held_balancing).
-    #[doc(hidden)]
     pub fn lasting_settings(&self) -> impl Iterator<Item = &String> {
         self.saved.keys().filter(|name| match &self.ended {
             _ if *name == TS_REBALANCE && self.held_balancing().is_some() => true,
@@ -87,7 +86,6 @@ impl Ledger {
 
     /// Returns the record of `server.time_until_store_dead` if this repair has lowered it, and it is still
     /// low.
-    #[doc(hidden)]
     pub fn lowered_dead_time(&self, observation: &Observation) -> Option<SavedSetting> {
         self.unrestored(TIME_UNTIL_DEAD, observation)
     }

@@ -9,7 +9,6 @@ use crate::request::Inventory;
 use crate::topology::{Address, HostName, NodeId};
 
 /// The hook that matches the state of a node.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Owed {
     /// `joined` for a member, `leaving` for a marked node that is up, and `removed` for a marked node that is
@@ -59,7 +58,6 @@ fn has_left(obs: &Observation, node: &Node) -> bool {
 }
 
 /// Describes a node for its hooks.
-#[doc(hidden)]
 pub fn hook_node(id: NodeId, address: &Address, host: Option<&HostName>, inventory: &Inventory) -> HookNode {
     let entry = host.and_then(|host| inventory.hosts.get(host));
     HookNode {

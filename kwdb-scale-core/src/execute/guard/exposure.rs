@@ -6,7 +6,6 @@ use crate::topology::NodeId;
 
 impl Plan {
     /// Returns `true` if the checks have found that ranges will need fewer replicas.
-    #[doc(hidden)]
     pub fn drops_replicas(&self) -> bool {
         self.findings.iter().any(|finding| finding.check == "factor-shrinks")
     }
@@ -14,7 +13,6 @@ impl Plan {
 
 impl Ledger {
     /// Returns the leaving nodes of the current step that may have our mark, and are not yet proven empty.
-    #[doc(hidden)]
     pub fn guarded_marks(&self) -> Vec<NodeId> {
         let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = self.plan.steps.get(self.cursor) else {
             return Vec::new();

@@ -203,7 +203,6 @@ impl Operation {
     }
 
     /// Returns the label with which the operation of a plan takes the lock. It contains the id of the plan.
-    #[doc(hidden)]
     pub fn lock_label(plan: &Plan) -> String {
         format!("{} plan {} cluster {}", plan.kind(), plan.id, plan.cluster_id)
     }

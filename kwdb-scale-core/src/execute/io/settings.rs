@@ -6,7 +6,6 @@ use crate::ports::{PortError, PortErrorKind, SettingsControl};
 use crate::topology::Address;
 
 /// Gives the balancing that an operation [holds](Ledger::held_balancing) its first value.
-#[doc(hidden)]
 pub async fn restore_held_balancing(
     ledger: &Ledger,
     settings: &dyn SettingsControl,

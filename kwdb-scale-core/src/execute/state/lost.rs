@@ -56,7 +56,6 @@ impl Ledger {
     /// Returns the machines that must answer, or be declared gone, before the operation can end. For an undo,
     /// these are the new hosts that it has to clean. Otherwise they are those of the `removed` nodes (marked,
     /// empty and down) whose process is not yet known to have ended.
-    #[doc(hidden)]
     pub fn awaited_machines(&self, removed: &BTreeSet<NodeId>) -> Vec<NodeRef> {
         if self.cancel == Some(Cancel::Undo) {
             return self.hosts_to_clean().into_iter().map(NodeRef::from).collect();

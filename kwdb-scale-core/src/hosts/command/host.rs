@@ -368,7 +368,6 @@ impl KwbaseHost {
 
     /// Returns `true` if the host is configured for the installer's container: a unit runs it, and all paths
     /// but the program's are the machine's.
-    #[doc(hidden)]
     pub fn has_program_in_image(&self) -> bool {
         self.program == PROGRAM_IN_CONTAINER
             && self.exec_prefix.is_empty()

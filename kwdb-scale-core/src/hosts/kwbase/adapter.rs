@@ -124,7 +124,6 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Names the hosts whose transport becomes root with sudo.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_sudo_on(mut self, hosts: impl IntoIterator<Item = HostName>) -> Self {
         self.sudo.enabled_on = hosts.into_iter().collect();

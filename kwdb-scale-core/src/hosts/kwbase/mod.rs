@@ -44,5 +44,4 @@ pub use crate::hosts::site::ExpectedCluster;
 pub use adapter::Kwbase;
 pub(crate) use adapter::first_found;
 pub use authority::Authority;
-#[doc(hidden)]
 pub use sudo::TrySudo;

@@ -32,13 +32,11 @@ impl ExpectedCluster {
 
     /// Creates it while the members are unknown. A single host may have moved to another cluster, so two must
     /// agree.
-    #[doc(hidden)]
     pub fn among(id: ClusterId, hosts: impl IntoIterator<Item = Address>) -> Self {
         Self { answers_needed: 2, ..Self::new(id, hosts) }
     }
 
     /// Names the hosts for which a repair must not wait.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lost(self, hosts: impl IntoIterator<Item = HostName>) -> Self {
         Self { lost: hosts.into_iter().collect(), ..self }

@@ -49,11 +49,12 @@ use crate::topology::{Address, RangeId};
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
 /// The arguments of a comparison.
-#[doc(hidden)]
 pub struct Compare<'a> {
+    /// The ports through which it counts.
     pub ports: &'a Ports,
     /// Yields the port that can ask the leaders of ranges. It is awaited only if a replica seems short.
     pub control: BoxFuture<'a, Arc<dyn DecommissionControl>>,
+    /// How long it may take.
     pub effort: Effort,
     /// The previous comparison for the same change. Its differences stand until a count refutes them.
     pub earlier: Option<&'a Comparison>,
