@@ -1,11 +1,10 @@
 //! Exit codes, and the error type of the subcommands.
 
-use std::fmt;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
 use kwdb_scale::ErrorReason;
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale::core::ports::{PortError, PortErrorKind};
 use serde_json::Value;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

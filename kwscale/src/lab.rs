@@ -8,9 +8,9 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use jiff::SignedDuration;
+use kwdb_scale::core::kwbase::StoreSpec;
+use kwdb_scale::core::policy::Policy;
 use kwdb_scale::{Cluster, ClusterSpec};
-use kwdb_scale_core::kwbase::StoreSpec;
-use kwdb_scale_core::policy::Policy;
 use kwdb_scale_sim::lab::{INSTALL_DIR, Lab, LabError, LabHost, LabInfo, LabOptions, Login, NO_REPORTS};
 use toml::{Table, Value};
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kwdb_scale_core::request::Rate;
-use kwdb_scale_core::words::parse_size;
+use kwdb_scale::Rate;
+use kwdb_scale::core::words::parse_size;
 
 use super::request::PaceArg;
 

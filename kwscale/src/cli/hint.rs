@@ -2,8 +2,9 @@
 
 use clap::Parser as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use kwdb_scale_core::kwbase::quote::quote;
-use kwdb_scale_core::topology::{Address, PORT};
+use kwdb_scale::Address;
+use kwdb_scale::core::kwbase::quote::quote;
+use kwdb_scale::core::topology::PORT;
 
 use super::{Cli, Command};
 use crate::terminal::terminal_size;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap_complete::Shell;
-use kwdb_scale_core::topology::Address;
+use kwdb_scale::Address;
 
 /// Arguments of `init`.
 #[derive(Args, Debug)]

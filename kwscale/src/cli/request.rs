@@ -6,15 +6,14 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
-use kwdb_scale::Change;
-use kwdb_scale_core::assess::{NotAcceptable, Risk};
-use kwdb_scale_core::kwbase::quote::quote;
-use kwdb_scale_core::request::{
-    Certificates, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
-    ShortReplicas, Streams,
+use kwdb_scale::core::assess::NotAcceptable;
+use kwdb_scale::core::kwbase::quote::quote;
+use kwdb_scale::core::request::Goal;
+use kwdb_scale::core::words::parse_duration;
+use kwdb_scale::{
+    Certificates, Change, Finish, HostName, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
+    Risk, ShortReplicas, Streams,
 };
-use kwdb_scale_core::topology::HostName;
-use kwdb_scale_core::words::parse_duration;
 
 use crate::failure::Failure;
 

@@ -2,8 +2,7 @@
 
 use std::ffi::OsString;
 
-use kwdb_scale::{Cluster, Error, Plan, Review, WarningKind};
-use kwdb_scale_core::execute::End;
+use kwdb_scale::{Cluster, End, Error, Plan, Review, WarningKind};
 
 use super::detach::{detach, leave_terminal};
 use super::plan::{

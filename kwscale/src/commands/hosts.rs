@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use kwdb_scale::Cluster;
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::ports::HostFacts;
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::ports::HostFacts;
+use kwdb_scale::{Cluster, HostName};
 use serde::Serialize;
 
 use crate::cli::Global;

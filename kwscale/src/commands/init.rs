@@ -4,8 +4,8 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
+use kwdb_scale::core::ports::PortErrorKind;
 use kwdb_scale::{Cluster, ClusterSpec, Error};
-use kwdb_scale_core::ports::PortErrorKind;
 
 use super::output_file::{must_have_directory, temporary_in};
 use crate::cli::{Cli, CompletionsArgs, Global, InitArgs};

@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kwdb_scale::{Cluster, Past, Why};
-use kwdb_scale_core::execute::{End, StopReason};
+use kwdb_scale::{Cluster, End, Past, StopReason, Why};
 
 use super::running;
 use super::until::must_be_pausable;

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan, Review, ReviewRequest};
-use kwdb_scale_core::assess::{Choice, Finding, Membership, OperationKind, Remedy};
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::PlanError;
-use kwdb_scale_core::schema::ReadError;
-use kwdb_scale_core::topology::{HostName, PORT};
+use kwdb_scale::core::assess::{Choice, Membership, OperationKind, Remedy};
+use kwdb_scale::core::observation::Observation;
+use kwdb_scale::core::plan::PlanError;
+use kwdb_scale::core::schema::ReadError;
+use kwdb_scale::core::topology::PORT;
+use kwdb_scale::{Change, Cluster, Cure, Error, Finding, Forecast, HostName, Plan, Review, ReviewRequest};
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 

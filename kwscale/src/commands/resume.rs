@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use kwdb_scale::core::execute::{Cancel, Ledger};
+use kwdb_scale::core::ports::Journal as _;
 use kwdb_scale::{Cluster, Cure, History, Obstacle, Past, ResumeOptions, Risk};
-use kwdb_scale_core::execute::{Cancel, Ledger};
-use kwdb_scale_core::ports::Journal as _;
 use kwdb_scale_local::{FileJournal, FileLock};
 
 use super::detach::{detach, leave_terminal};

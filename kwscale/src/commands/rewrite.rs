@@ -5,10 +5,9 @@ use std::ops::Bound;
 use std::time::Instant;
 
 use jiff::Timestamp;
-use kwdb_scale::{Cluster, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable, RowStatus};
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::policy::TS_REBALANCE;
-use kwdb_scale_core::request::NodeRef;
+use kwdb_scale::core::observation::Observation;
+use kwdb_scale::core::policy::TS_REBALANCE;
+use kwdb_scale::{Cluster, NodeRef, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable, RowStatus};
 use serde_json::json;
 
 use super::rows::{self, PROGRESS_INTERVAL, Window};

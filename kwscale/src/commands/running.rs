@@ -3,19 +3,17 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use kwdb_scale::{Cluster, Operation, Outlook, WarningKind};
-use kwdb_scale_core::execute::{End, StopReason};
+use kwdb_scale::{Cluster, End, Operation, Outlook, StopReason, WarningKind};
 
 use super::watch;
 use crate::cli::{EventsArg, Global, RunArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
-use crate::screen::history;
 use crate::screen::next_steps::NextSteps;
 use crate::screen::outcome::{self, exit_of};
 use crate::screen::progress::describe_means;
 use crate::screen::suggested_commands::{command, command_in};
-use crate::screen::unwatched;
+use crate::screen::{history, unwatched};
 use crate::signals::{StopSignal, StopSignals, refuse_suspension};
 use crate::terminal::Ui;
 use crate::when::clock;

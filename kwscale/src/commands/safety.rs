@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use jiff::SignedDuration;
-use kwdb_scale::{Answer, Cluster, StopRequest, Untested, WipeRequest};
+use kwdb_scale::{Answer, StopRequest, Untested, WipeRequest};
 use serde::Serialize;
 
 use super::plan::report_waiting;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use kwdb_scale::{Cluster, Error, RowStatus, Status};
-use kwdb_scale_core::kwbase::TrySudo;
-use kwdb_scale_core::kwbase::parse::StatusRow;
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale::core::kwbase::TrySudo;
+use kwdb_scale::core::kwbase::parse::StatusRow;
+use kwdb_scale::{Cluster, Error, HostName, RowStatus, Status};
 use serde_json::{Value, json};
 
 use super::rows;

@@ -1,8 +1,8 @@
 //! `--until`, and the conditions for a pause.
 
 use jiff::Timestamp;
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::words::about;
+use kwdb_scale::Plan;
+use kwdb_scale::core::words::about;
 
 use crate::cli::RunArgs;
 use crate::failure::Failure;

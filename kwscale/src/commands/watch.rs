@@ -1,7 +1,6 @@
 //! `watch`: follows the running operation until it ends. `apply` also uses this module to show events.
 
-use kwdb_scale::{Cluster, Event, Events, Snapshot};
-use kwdb_scale_core::execute::Progress;
+use kwdb_scale::{Cluster, Event, Events, Progress, Snapshot};
 use serde_json::json;
 
 use crate::cli::{EventsArg, Global, WatchArgs};

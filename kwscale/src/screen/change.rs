@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::plan::Plan;
+use kwdb_scale::{Finding, Plan, Severity};
 
 use super::Names;
 use super::findings::{add_what_fits, omitted_notes_line, render_finding};

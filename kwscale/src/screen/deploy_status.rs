@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kwdb_scale_core::topology::{HostName, NodeId};
+use kwdb_scale::{HostName, NodeId};
 use serde::Serialize;
 
 use super::status::ids;

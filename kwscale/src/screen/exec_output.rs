@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::ports::{CommandOutput, PortError, PortErrorKind};
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale::HostName;
+use kwdb_scale::core::ports::{CommandOutput, PortError, PortErrorKind};
 use kwdb_scale_ssh::SshFault;
 use serde_json::json;
 
@@ -171,7 +171,7 @@ fn escape_controls(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kwdb_scale_core::ports::CommandEnd;
+    use kwdb_scale::core::ports::CommandEnd;
 
     use super::*;
 

@@ -1,7 +1,6 @@
 //! Renders the findings of checks, the most important first.
 
-use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::safety::Answer;
+use kwdb_scale::{Answer, Finding, Severity};
 
 use super::Names;
 use crate::terminal::text::{Size, fits};

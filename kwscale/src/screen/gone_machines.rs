@@ -1,9 +1,8 @@
 //! The warning about machines that were removed with `--gone`, and must never start again.
 
-use kwdb_scale::{Cluster, HostName};
-use kwdb_scale_core::execute::{End, Ledger};
-use kwdb_scale_core::host_facts::CONTAINER;
-use kwdb_scale_core::plan::Plan;
+use kwdb_scale::core::execute::Ledger;
+use kwdb_scale::core::host_facts::CONTAINER;
+use kwdb_scale::{Cluster, End, HostName, Plan};
 
 use crate::terminal::Ui;
 

@@ -1,7 +1,8 @@
 //! Renders operations: the table of `kwscale history`, and the result and the steps of one.
 
-use kwdb_scale::{History, Past, PastStep, Resumption, Snapshot, Warning, WarningKind, Why, in_words};
-use kwdb_scale_core::execute::{End, StopReason};
+use kwdb_scale::{
+    End, History, Past, PastStep, Resumption, Snapshot, StopReason, Warning, WarningKind, Why, in_words,
+};
 
 use super::outcome::stop_causes;
 use crate::terminal::text::{Size, cut, width};

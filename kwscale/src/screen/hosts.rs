@@ -1,13 +1,13 @@
 //! Renders the facts of a host, for `kwscale hosts`.
 
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::host_facts::{
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::host_facts::{
     CertificateDirectory, Container, Installed, Limit, Machine, NodeProcess, Space, StoreFacts, Unit,
     first_names,
 };
-use kwdb_scale_core::ports::{HostFacts, StoreContent};
-use kwdb_scale_core::topology::{Address, HostName};
-use kwdb_scale_core::words;
+use kwdb_scale::core::ports::{HostFacts, StoreContent};
+use kwdb_scale::core::words;
+use kwdb_scale::{Address, HostName};
 
 /// The text for one host: labels and values in two aligned columns.
 struct Section(String);

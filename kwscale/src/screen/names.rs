@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+use kwdb_scale::core::observation::{HostMap, Observation};
+use kwdb_scale::core::request::Inventory;
+use kwdb_scale::{HostName, NodeClass, NodeId, Plan};
 
 /// The configured host name of each node.
 #[derive(Debug, Default)]

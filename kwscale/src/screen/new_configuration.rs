@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kwdb_scale::Draft;
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale::{Draft, HostName};
 use serde_json::json;
 
 use super::suggested_commands::command;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use kwdb_scale::core::execute::StreamGap;
 use kwdb_scale::{Cluster, History, Past, PastStep, Snapshot, Why};
-use kwdb_scale_core::execute::StreamGap;
 use serde::Serialize;
 
 use super::history::{describe_result, describe_running, describe_times_and_steps, operations_table};

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::{NodeId, Operation, Plan, Snapshot, Warning, in_words};
-use kwdb_scale_core::execute::{End, Ledger, StopReason, Stopped};
+use kwdb_scale::core::execute::{Ledger, Stopped};
+use kwdb_scale::{End, NodeId, Operation, Plan, Snapshot, StopReason, Warning, in_words};
 use serde::Serialize;
 
 use super::next_steps::NextSteps;

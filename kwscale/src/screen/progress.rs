@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kwdb_scale::{Event, EventFilter, Events};
-use kwdb_scale_core::execute::{Act, Progress};
-use kwdb_scale_core::installation::InstallAction;
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::ports::Means;
+use kwdb_scale::core::execute::Act;
+use kwdb_scale::core::installation::InstallAction;
+use kwdb_scale::core::ports::Means;
+use kwdb_scale::{Event, EventFilter, Events, Plan, Progress};
 
 use crate::terminal::Ui;
 use crate::terminal::text::{cut, safe, width, wrap};
@@ -229,8 +228,8 @@ impl Gauge {
 mod tests {
     use indicatif::InMemoryTerm;
     use jiff::{SignedDuration, Timestamp};
-    use kwdb_scale_core::execute::{End, WaitReason};
-    use kwdb_scale_core::topology::NodeId;
+    use kwdb_scale::core::execute::WaitReason;
+    use kwdb_scale::{End, NodeId};
 
     use super::*;
 

@@ -53,9 +53,7 @@ mod tests {
         // The journal is of a scale-in of node 5 that was undone. Its end lists the changes that were taken
         // back.
         let ledger = replayed_journal("memory/journal-undone.jsonl", ALL_RECORDS);
-        let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
-            panic!("{:?}", ledger.ended)
-        };
+        let Some(kwdb_scale::End::Undone(undone)) = &ledger.ended else { panic!("{:?}", ledger.ended) };
         let recommissioned = &ledger.plan.change.remove;
 
         assert_screen("recommission", |_| {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale::{NodeStatus, RangeStatus, Status};
-use kwdb_scale_core::diagnosis::{Adviser, group};
-use kwdb_scale_core::policy::{MIN_MEMBERS, is_default};
-use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
-use kwdb_scale_core::version::Version;
-use kwdb_scale_core::words::size;
+use kwdb_scale::core::diagnosis::{Adviser, group};
+use kwdb_scale::core::policy::{MIN_MEMBERS, is_default};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::core::version::Version;
+use kwdb_scale::core::words::size;
+use kwdb_scale::{NodeClass, NodeId, NodeStatus, RangeStatus, Status};
 
 use super::NO_LABEL;
 use super::suggested_commands::command;
@@ -385,9 +385,9 @@ pub(crate) fn ids(nodes: &[NodeId]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kwdb_scale_core::fact::Fact;
-    use kwdb_scale_core::observation::Observation;
-    use kwdb_scale_core::policy::Policy;
+    use kwdb_scale::core::fact::Fact;
+    use kwdb_scale::core::observation::Observation;
+    use kwdb_scale::core::policy::Policy;
 
     use super::*;
     use crate::screen::tests::{UNLIMITED_WIDTH, a_plan, sample, status_text};

@@ -5,12 +5,14 @@ use std::fmt::Display;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use kwdb_scale::{Change, Cluster, Comparison, Cure, ReviewRequest};
-use kwdb_scale_core::assess::{Assessment, Choice, Remedy, Retry, Severity};
-use kwdb_scale_core::kwbase::quote::quote;
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::request::{Certificates, OldData, Options, Redistribution, Request};
-use kwdb_scale_core::topology::NodeId;
+use kwdb_scale::core::assess::{Assessment, Choice, Remedy, Retry};
+use kwdb_scale::core::kwbase::quote::quote;
+use kwdb_scale::core::observation::Observation;
+use kwdb_scale::core::request::Request;
+use kwdb_scale::{
+    Certificates, Change, Cluster, Comparison, Cure, NodeId, OldData, Options, Redistribution, ReviewRequest,
+    Severity,
+};
 
 use crate::cli::{Global, change_line, effective_options, may_be_repair};
 use crate::terminal::text::quoted;

@@ -3,14 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale_core::assess::{Finding, Membership, Severity};
-use kwdb_scale_core::execute::Ledger;
-use kwdb_scale_core::execute::journal::decode;
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::safety::{ok_to_stop, safe_to_wipe_with};
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale::core::assess::Membership;
+use kwdb_scale::core::execute::Ledger;
+use kwdb_scale::core::execute::journal::decode;
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::observation::Observation;
+use kwdb_scale::core::safety::{ok_to_stop, safe_to_wipe_with};
+use kwdb_scale::{Finding, NodeClass, NodeId, Plan, Severity};
 
 use super::*;
 use crate::cli::Global;

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why};
-use kwdb_scale_core::execute::{Cancel, End, StopReason};
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::topology::ClusterId;
+use kwdb_scale::core::execute::Cancel;
+use kwdb_scale::core::observation::Observation;
+use kwdb_scale::core::topology::ClusterId;
+use kwdb_scale::{Cluster, Damaged, End, Error, History, Obstacle, Outlook, Past, StopReason, Why};
 
 use super::next_steps::NextSteps;
 use super::suggested_commands::command_in;

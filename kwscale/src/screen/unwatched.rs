@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use kwdb_scale::{Cure, Operation, Past, Status};
-use kwdb_scale_core::execute::Ledger;
-use kwdb_scale_core::plan::{Plan, Step};
-use kwdb_scale_core::policy::MIN_MEMBERS;
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale::core::execute::Ledger;
+use kwdb_scale::core::plan::Step;
+use kwdb_scale::core::policy::MIN_MEMBERS;
+use kwdb_scale::{Cure, NodeClass, NodeId, Operation, Past, Plan, Status};
 
 use super::operations::Overview;
 use super::status::ids;

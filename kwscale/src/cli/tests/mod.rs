@@ -1,7 +1,8 @@
 mod printed;
 
 use clap::CommandFactory;
-use kwdb_scale_core::request::{Goal, NodeRef, OldData};
+use kwdb_scale::core::request::Goal;
+use kwdb_scale::{NodeRef, OldData};
 
 use super::*;
 use crate::failure::Exit;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use clap::Parser as _;
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::{ClusterSpec, Rate};
-use kwdb_scale_core::words::{about, in_words, parse_size, size};
+use kwdb_scale::core::words::{about, parse_size, size};
+use kwdb_scale::{ClusterSpec, Rate, in_words};
 use proptest::prelude::*;
 
 use crate::cli::{Cli, Command, change_line, request};

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use kwdb_scale::Change;
-use kwdb_scale_core::rows::{MoveRow, Query, RangeRow, Rows};
-use kwdb_scale_core::topology::StoreId;
+use kwdb_scale::core::rows::{MoveRow, Query, RangeRow, Rows};
+use kwdb_scale::core::topology::StoreId;
 use kwdb_scale_sim::lab::Lab;
 use tokio::time::{sleep, timeout};
 

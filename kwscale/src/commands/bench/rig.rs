@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
-use kwdb_scale::{Change, Cluster, Forecast, ReviewRequest};
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::health::range_health;
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::rows::{Query, RangeRow, Rows};
-use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::health::range_health;
+use kwdb_scale::core::observation::Observation;
+use kwdb_scale::core::rows::{Query, RangeRow, Rows};
+use kwdb_scale::{Change, Cluster, Forecast, NodeClass, ReviewRequest};
 use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo};
 use tokio::time::{sleep, timeout};
 

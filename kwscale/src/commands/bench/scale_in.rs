@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kwdb_scale::Change;
-use kwdb_scale_core::rows::RangeRow;
+use kwdb_scale::core::rows::RangeRow;
 
 use super::program::Finished;
 use super::rig::Rig;

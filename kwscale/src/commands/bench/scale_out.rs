@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use kwdb_scale::Change;
-use kwdb_scale_core::policy::REBALANCE_RATE;
-use kwdb_scale_core::rows::RangeRow;
-use kwdb_scale_core::topology::StoreId;
-use kwdb_scale_core::words::parse_size;
+use kwdb_scale::core::policy::REBALANCE_RATE;
+use kwdb_scale::core::rows::RangeRow;
+use kwdb_scale::core::topology::StoreId;
+use kwdb_scale::core::words::parse_size;
 
 use super::rig::{Rig, settle};
 use super::{HOSTS, POLL, compare};

@@ -7,9 +7,9 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
 use kwdb_scale::Cluster;
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::rows::{RangeKind, RangeRow};
-use kwdb_scale_core::topology::StoreId;
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::rows::{RangeKind, RangeRow};
+use kwdb_scale::core::topology::StoreId;
 use tokio::time::sleep;
 
 use super::session::Session;

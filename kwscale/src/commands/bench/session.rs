@@ -1,6 +1,6 @@
 //! A SQL connection to the insecure cluster of a benchmark.
 
-use kwdb_scale_core::topology::Address;
+use kwdb_scale::Address;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
 
-use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale::{Address, HostName};
 use kwdb_scale_local::read_text_up_to;
 
 use crate::failure::Failure;

@@ -3,10 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kwdb_scale::{ClusterBuilder, Error};
-use kwdb_scale_core::ports::{HostTransport, PortErrorKind};
-use kwdb_scale_core::secret::Secret;
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale::core::ports::{HostTransport, PortErrorKind};
+use kwdb_scale::{ClusterBuilder, Error, HostName, Secret};
 use kwdb_scale_ssh::{Agent, HostKeyPolicy, KeyFile, SshHost, SshLimits, SshTransport};
 
 use super::hosts_file::{self, Target};

@@ -9,16 +9,16 @@ pub(crate) use self::login::PASSPHRASE_VARIABLE;
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _, stream};
-use kwdb_scale_core::ports::HostTransport;
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale::HostName;
+use kwdb_scale::core::ports::HostTransport;
+use login::transport_and_hosts;
+use work::{Work, work_from_args};
 
 use crate::cli::{ExecArgs, Global};
 use crate::failure::{Exit, Failure};
 use crate::screen::exec_output::HostResult;
 use crate::signals::StopSignals;
 use crate::terminal::Ui;
-use login::transport_and_hosts;
-use work::{Work, work_from_args};
 
 /// Deadline for the hosts to confirm that interrupted commands have ended. The transports time out sooner,
 /// unless a connection is stuck.

@@ -1,7 +1,7 @@
 //! The report of `bench scale-in`.
 
 use kwdb_scale::Forecast;
-use kwdb_scale_core::words::size;
+use kwdb_scale::core::words::size;
 use serde::Serialize;
 
 use super::{Percentiles, latencies, ratio, row, seconds};

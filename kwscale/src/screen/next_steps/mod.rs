@@ -5,10 +5,8 @@ mod tests;
 
 use std::path::Path;
 
-use kwdb_scale::{Cure, Outlook};
-use kwdb_scale_core::kwbase::quote::quote;
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::request::NodeRef;
+use kwdb_scale::core::kwbase::quote::quote;
+use kwdb_scale::{Cure, NodeRef, Outlook, Plan};
 
 use super::suggested_commands::{command_in, recommission};
 use crate::cli::Global;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kwdb_scale::core::execute::{self, Cancel, JournalRecord, Ports, Record, Stopped};
+use kwdb_scale::core::ports::{Journals as _, OperationLock as _};
 use kwdb_scale::sim::{MemJournals, MemLock, SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Why};
-use kwdb_scale_core::execute::{self, Cancel, End, JournalRecord, Ports, Record, StopReason, Stopped};
-use kwdb_scale_core::ports::{Journals as _, OperationLock as _};
-use kwdb_scale_core::topology::NodeId;
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, End, NodeId, StopReason, Why};
 use serde_json::Value;
 
 use crate::open::JournalPlace;
