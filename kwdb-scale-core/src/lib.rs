@@ -2,8 +2,8 @@
 //!
 //! KWDB is a distributed multi-model database. Its manual describes adding and removing nodes as a series of
 //! shell steps, which can hang indefinitely, report success after a failure, and destroy data if misread.
-//! This crate models the cluster, checks and plans a change, and executes the plan through [`ports`]. It
-//! performs no I/O itself and does not depend on an async runtime.
+//! This crate models the cluster, checks and plans a change, and executes the plan through [`ports`]. All
+//! its I/O goes through those, also that of its scripts for hosts, and it does not depend on an async runtime.
 //!
 //! **A service should use the crate `kwdb-scale`**, which adds configuration, history and tasks, and accepts
 //! ports of your own. The rules between operations are there too: who may start, what a repair displaces, and
@@ -73,10 +73,12 @@
 //! | [`diagnosis`] | what is wrong with a node, and its cure |
 //! | [`host_facts`] | the result of inspecting a host |
 //! | [`installation`] | the account and files that make a bare host a copy of a member |
-//! | [`request`], [`policy`] | the requested change; thresholds and timeouts |
+//! | [`change`], [`request`], [`policy`] | the requested change, by itself and with the hosts; thresholds and timeouts |
+//! | [`observe`] | reading the cluster, its hosts and its row counts through the ports |
 //! | [`mod@shrinking`] | ranges that drop replicas because nodes leave, and that must be monitored |
 //! | [`safety`] | checks, with evidence, that a node is safe to stop or its disks are safe to wipe |
 //! | [`assess`] | the checks, which produce findings with a severity, evidence and a remedy |
+//! | [`cure`] | what a caller can do about a refusal or a stop |
 //! | [`mod@plan`] | the planner, plans, their fingerprint, and an independent plan checker |
 //! | [`forecast`] | the estimate of a plan: bytes, duration and disk usage |
 //! | [`journal`] | the records of an operation, and the state derived from them |
@@ -96,7 +98,7 @@
 //! | [`words`] | sizes and durations as messages show them |
 //! | [`ports`] | the I/O traits that other crates implement |
 //!
-//! Modules import only from lower layers: `execute` → [`mod@plan`] → [`assess`] → [`observation`] →
+//! Modules import only from lower layers: [`execute`] → [`observe`] → [`mod@plan`] → [`assess`] → [`observation`] →
 //! [`topology`]. The modules that run commands on hosts ([`kwbase`], [`deploy`], [`certs`], [`owner`]) build
 //! on [`ports`], and no other module imports them.
 //!
