@@ -5,7 +5,7 @@ use std::fmt;
 use super::checks::risks;
 
 /// A risk of lost rows, a false answer, a leak or a lost quorum, for which a change is refused unless its request
-/// [accepts](crate::request::Goal::accepts) it. [`risks`] lists them.
+/// [accepts](crate::request::Request::accepts) it. [`risks`] lists them.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Risk {
