@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::history::Extent;
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
@@ -31,6 +30,7 @@ use crate::access::{Access, expected, no_journal};
 use crate::admission::Admission;
 use crate::doubted_ranges::DoubtedRanges;
 use crate::error::Error;
+use crate::extent::Extent;
 use crate::history::FinishedOperations;
 use crate::hooks::Runner;
 use crate::ownership::Ownership;

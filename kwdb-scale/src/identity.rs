@@ -14,7 +14,7 @@ use kwdb_scale_local::FileJournals;
 
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::error::Error;
-use crate::history::Extent;
+use crate::extent::Extent;
 use crate::history::{History, Past};
 use crate::ownership::Owner;
 use crate::progress::Snapshot;

@@ -292,6 +292,7 @@ pub mod controller;
 mod doubted_ranges;
 mod draft;
 mod error;
+mod extent;
 mod history;
 mod hooks;
 mod identity;

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::history::{Extent, RECENT_JOURNALS};
 use kwdb_scale_core::details::Configuration;
 use kwdb_scale_core::execute::Record;
 use kwdb_scale_core::kwbase::ExpectedCluster;
@@ -19,6 +18,8 @@ use kwdb_scale_core::ports::{Journals, PortError};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeClass};
 use kwdb_scale_local::FileJournals;
+
+use crate::extent::{Extent, RECENT_JOURNALS};
 
 type Addresses = BTreeSet<Address>;
 

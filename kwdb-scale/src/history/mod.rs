@@ -2,7 +2,6 @@
 
 mod balancing;
 mod crashes;
-mod extent;
 mod hold;
 pub(crate) mod initiator;
 mod journal_id;
@@ -22,7 +21,6 @@ use kwdb_scale_core::topology::{Address, ClusterId};
 use crate::ownership::members_before;
 
 pub(crate) use crashes::KnownCrash;
-pub(crate) use extent::{Extent, RECENT_JOURNALS};
 pub(crate) use journal_id::{new_journal_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::journals::damage_error;
 use async_trait::async_trait;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity, for_observation, resolve};
 use kwdb_scale_core::comparison::{Comparison, Crash, Effort};
@@ -20,8 +19,10 @@ use super::SharedRows;
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::extent::Extent;
 use crate::history::row_evidence::add_fuller_copies;
-use crate::history::{Extent, FinishedOperations, History, Past};
+use crate::history::{FinishedOperations, History, Past};
+use crate::journals::damage_error;
 
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {
