@@ -34,13 +34,6 @@ impl Situation<'_> {
                 alerts.extend(self.alert_for_downtime(node, death, others));
             }
         }
-
-        // Services that are older than the alert `irreplaceable` page on `down`.
-        for down in Vec::from_iter(others.iter().chain(&alerts).filter_map(down_beside_irreplaceable)) {
-            if !alerts.iter().any(|alert| alert.has_same_cause(&down)) {
-                alerts.push(down);
-            }
-        }
         alerts
     }
 
@@ -126,15 +119,4 @@ impl Situation<'_> {
         let is_recent = |seen| self.memory.now < later(seen, self.limits.alert_after);
         downtime.has_several_spells() && downtime.last_seen().is_some_and(is_recent)
     }
-}
-
-fn down_beside_irreplaceable(alert: &Alert) -> Option<Alert> {
-    let Alert::Irreplaceable { node, host, diagnosis } = alert else { return None };
-
-    // The usual cures of these two speak of removing the node.
-    let diagnosis = match diagnosis {
-        Diagnosis::Replaced { .. } | Diagnosis::Stalled => Diagnosis::Unknown,
-        other => *other,
-    };
-    Some(Alert::Down { node: *node, host: host.clone(), diagnosis, others: Vec::new() })
 }

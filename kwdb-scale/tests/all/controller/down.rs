@@ -318,9 +318,8 @@ async fn lost_node_of_a_single_replica_cluster_gets_no_advice_to_replace_it() {
 
     scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
 
-    let [alert, down] = scene.controller.alerts() else { panic!("{}", scene.alert_log()) };
-    assert_eq!([alert.key(), down.key()], ["irreplaceable:4", "down:4"]);
-    assert!(["--gone", "replace", "fence"].iter().all(|word| !down.to_string().contains(word)), "{down}");
+    let [alert] = scene.controller.alerts() else { panic!("{}", scene.alert_log()) };
+    assert_eq!(alert.key(), "irreplaceable:4");
     assert_eq!(scene.fenced_hosts(), "");
     for advice in [alert.to_string(), scene.cluster.safe_to_wipe(["n4"]).await.unwrap().to_string()] {
         assert!(
