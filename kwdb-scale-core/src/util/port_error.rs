@@ -84,12 +84,20 @@ pub struct PortError {
     source: Option<Arc<dyn Error + Send + Sync>>,
     way_around_store: Option<&'static str>,
     has_advanced: bool,
+    is_refused_by_node: bool,
 }
 
 impl PortError {
     /// Creates an error. `message` is one line that gives the input, the reason and, if known, the remedy.
     pub fn new(kind: PortErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None, way_around_store: None, has_advanced: false }
+        Self {
+            kind,
+            message: message.into(),
+            source: None,
+            way_around_store: None,
+            has_advanced: false,
+            is_refused_by_node: false,
+        }
     }
 
     /// Sets the cause.
@@ -127,6 +135,15 @@ impl PortError {
 
     pub(crate) fn has_advanced(&self) -> bool {
         self.has_advanced
+    }
+
+    /// Marks the error of a `kwbase` command whose node has refused its connection, unlike a host that refuses SSH.
+    pub(crate) fn refused_by_node(self) -> Self {
+        Self { is_refused_by_node: true, ..self }
+    }
+
+    pub(crate) fn is_refused_by_node(&self) -> bool {
+        self.is_refused_by_node
     }
 
     /// Returns the kind of this error.

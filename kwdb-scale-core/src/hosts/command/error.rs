@@ -10,11 +10,6 @@ use super::output::{self, Diagnostics};
 use crate::ports::{CommandEnd, CommandOutput, PortError, PortErrorKind};
 use crate::topology::HostName;
 
-/// The output of a failed command, as the source of its error. Terminal escapes and passwords are removed.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{0}")]
-pub struct Said(String);
-
 /// Maps phrases in the output of a failed command to an error.
 struct Rule {
     /// The rule matches if the lower-case output contains any of these.
@@ -211,16 +206,11 @@ pub fn classify(host: &HostName, command: &str, output: &CommandOutput) -> PortE
         format!("kwbase {command} on {host}: {explanation}")
     };
 
-    let error = PortError::new(kind, message);
-    if tail.is_empty() { error } else { error.with_source(Said(tail)) }
-}
-
-/// Returns `true` if kwbase reported that the node refused its connection. A refused SSH connection to the
-/// host does not count.
-pub(crate) fn node_refused(error: &PortError) -> bool {
-    let output = std::error::Error::source(error).and_then(|source| source.downcast_ref::<Said>());
-    error.kind() == PortErrorKind::Unreachable
-        && output.is_some_and(|output| output.0.to_lowercase().contains("connection refused"))
+    let mut error = PortError::new(kind, message);
+    if kind == PortErrorKind::Unreachable && tail.to_lowercase().contains("connection refused") {
+        error = error.refused_by_node();
+    }
+    if tail.is_empty() { error } else { error.with_source(tail) }
 }
 
 /// Returns the kind of a failure, and its explanation for the message.
@@ -284,9 +274,12 @@ mod tests {
     #[test]
     fn a_refused_connection_is_blamed_on_the_node_only_if_kwbase_reported_it() {
         let error = PortError::new(PortErrorKind::Unreachable, "ssh n1: connection refused");
-        assert!(!node_refused(&error));
+        assert!(!error.is_refused_by_node());
 
-        let output_of_kwbase = Said("dial tcp 10.0.0.4:26257: connect: connection refused".into());
-        assert!(node_refused(&error.with_source(output_of_kwbase)));
+        let stderr =
+            "ERROR: cannot dial server.\ndial tcp 10.0.0.4:26257: connect: connection refused".to_owned();
+        let output =
+            CommandOutput { end: CommandEnd::Exit(1), stdout: String::new(), stderr, truncated: false };
+        assert!(classify(&HostName::new("n1"), "quit", &output).is_refused_by_node());
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::adapter::{CONNECT_TIMEOUT, Kwbase};
-use crate::hosts::command::{KwbaseHost, StatusOptions, Wait, error};
+use crate::hosts::command::{KwbaseHost, StatusOptions, Wait};
 use crate::hosts::owner;
 use crate::ports::{
     HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState, StopNode,
@@ -52,7 +52,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
             // The node refused the connection, so it is down already, unless its host reports otherwise. A
             // timeout proves nothing.
-            Err(e) if error::node_refused(&e) => {
+            Err(e) if e.is_refused_by_node() => {
                 if self.is_down(node).await {
                     Ok(())
                 } else {
