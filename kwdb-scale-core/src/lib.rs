@@ -90,6 +90,7 @@
 //! | [`certificate`] | the fields of an X.509 certificate: issuer, names, expiry, fingerprint |
 //! | [`certs`] | issuing or copying certificates for a joining host, and installing them |
 //! | [`canonical`], [`schema`] | canonical JSON (equal values give equal bytes), and format compatibility |
+//! | [`stored`] | the forms of earlier releases that differ from today's types |
 //! | [`hook`] | the moments of an operation at which its caller acts |
 //! | [`warning`] | what a person should know about an operation, even if it succeeds |
 //! | [`start_command`] | the flags with which a node was started |
@@ -148,7 +149,7 @@ pub mod shrinking;
 pub mod sighting;
 pub mod start_command;
 pub mod statement;
-mod stored;
+pub mod stored;
 #[cfg(test)]
 mod testing;
 pub mod topology;

@@ -3,6 +3,8 @@
 //! Files and tables of every release must open, and a plan's id is the hash of its JSON. So these forms never change,
 //! apart from new fields that are omitted while they have their default.
 
+mod advice;
 mod request;
 
+pub use advice::is_generic_advice;
 pub(crate) use request::StoredChange;

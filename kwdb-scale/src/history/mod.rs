@@ -5,7 +5,6 @@ mod crashes;
 mod hold;
 pub(crate) mod initiator;
 mod journal_id;
-mod legacy;
 mod outlook;
 mod past;
 mod read;

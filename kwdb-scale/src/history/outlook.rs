@@ -9,9 +9,10 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::stored::is_generic_advice;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 
-use super::{Damaged, History, Overlap, Past, Why, legacy};
+use super::{Damaged, History, Overlap, Past, Why};
 
 /// The state of an operation, and the actions that are possible now.
 #[derive(Clone, Debug, Default)]
@@ -284,7 +285,7 @@ fn nodes_of_class(observation: Option<&Observation>, class: NodeClass) -> BTreeS
 /// Returns the manual actions that the stopped step recommends.
 fn manual_cures(ledger: &Ledger) -> Vec<Cure> {
     let Some(End::Stopped(stopped)) = &ledger.ended else { return Vec::new() };
-    stopped.next.iter().filter(|line| !legacy::is_generic_advice(line)).cloned().map(Cure::Person).collect()
+    stopped.next.iter().filter(|line| !is_generic_advice(line)).cloned().map(Cure::Person).collect()
 }
 
 /// Returns a node that the operation has marked, and that someone else has recommissioned.

@@ -3,7 +3,7 @@
 
 /// Returns `true` for a line of `Stopped::next` that needs no person: an offer to resume or recommission, or
 /// a changed setting.
-pub(crate) fn is_generic_advice(line: &str) -> bool {
+pub fn is_generic_advice(line: &str) -> bool {
     line.starts_with("resume the operation: it looks again and goes on")
         || line.starts_with("recommission ") && line.contains(": takes the mark back")
         || line.ends_with("' before the operation")
