@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use super::PortError;
 use crate::hook::{Hook, HookNode};
 
-/// Runs the hooks of a plan. Pass it to [`Operation::set_hooks`](crate::execute::Operation::set_hooks).
+/// Runs the hooks of a plan. Pass it as [`Launch::hooks`](crate::execute::Launch::hooks).
 ///
 /// # Wrapping it
 /// Forward the call, and keep its error. Do not run it in another task, because dropping the future must

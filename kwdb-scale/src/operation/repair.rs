@@ -5,10 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use kwdb_scale_core::comparison::CRASH_CHECK;
-use kwdb_scale_core::execute::{End, Operation as CoreOperation, Progress, Purpose};
+use kwdb_scale_core::execute::{
+    End, Inheritance, Launch, Ledger, Operation as CoreOperation, Progress, Purpose,
+};
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
@@ -58,27 +62,30 @@ impl Cluster {
 
         // If the cluster cannot be read now, the preflight still refuses whatever blocks a repair.
         let observation = self.observe().await.ok();
+        let mut inheritance = Inheritance::default();
         if !accepted.contains(CRASH_CHECK) {
-            operation.note_crashes(self.crashes_in(&history, observation.as_ref()));
+            inheritance.crashes = self.crashes_in(&history, observation.as_ref());
         }
-        let Some(observation) = &observation else { return };
-
-        self.make_way_for_repair(operation, others, observation, lock);
-        operation.inherit_settings(holder.map(Past::ledger), observation);
+        if let Some(observation) = &observation {
+            inheritance.displaced = self.make_way_for_repair(&ledger.plan, others, observation, lock);
+        }
+        inheritance.balancing_holder = holder.map(|past| past.ledger().clone());
+        inheritance.observation = observation;
+        operation.inherit(inheritance);
     }
 
-    /// Makes a repair undo those of the `others` that block it, after its preflight checks have passed. Does nothing
-    /// if it is no longer needed.
+    /// Returns those of the `others` that block a repair, and the future that undoes them. Returns `None` if the
+    /// repair is no longer needed.
     fn make_way_for_repair(
         &self,
-        repair: &mut CoreOperation,
+        repair: &Plan,
         mut others: Vec<Past>,
         observation: &Observation,
         lock: Arc<HeldLock>,
-    ) {
+    ) -> Option<(Vec<Ledger>, BoxFuture<'static, Vec<Progress>>)> {
         let is_removed = |id| observation.nodes.get(id).is_some_and(|node| node.class == NodeClass::Removed);
-        if others.is_empty() || repair.ledger().plan.gone().iter().all(is_removed) {
-            return;
+        if others.is_empty() || repair.gone().iter().all(is_removed) {
+            return None;
         }
         others.retain(|past| past.ledger().hinders_repair(observation));
 
@@ -91,7 +98,7 @@ impl Cluster {
             }
             notes
         };
-        repair.displace(ledgers, undo.boxed());
+        Some((ledgers, undo.boxed()))
     }
 
     /// Returns the running operation, if it is a repair whose data is safe.
@@ -144,10 +151,10 @@ impl Cluster {
     async fn undo_for_repair(&self, past: &Past, lock: Arc<HeldLock>) -> Vec<Progress> {
         let mut report = Vec::new();
         let undo = async {
-            let mut undo = self.reopen(past, Some(Purpose::GiveWay), &operator(), lock).await?.operation;
-            if let Some(hooks) = self.0.extras.hooks.clone() {
-                undo.set_hooks(Arc::new(hooks.with_deadline_at_most(HOOK_DEADLINE)));
-            }
+            let hooks = self.0.extras.hooks.clone().map(|hooks| hooks.with_deadline_at_most(HOOK_DEADLINE));
+            let launch = Launch { hooks: hooks.map(|hooks| Arc::new(hooks) as _), ..Launch::default() };
+            let mut undo =
+                self.reopen(past, Some(Purpose::GiveWay), &operator(), launch, lock).await?.operation;
 
             let events = undo.events();
             let end = undo.run().await;

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use kwdb_scale_core::execute::{Cancel, Ledger, Operation as CoreOperation, Progress, Purpose};
+use kwdb_scale_core::execute::{
+    Cancel, Launch, Ledger, Operation as CoreOperation, Progress, Purpose, Resumer,
+};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::observe::Awaited;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
 use kwdb_scale_core::request::{NodeRef, STREAMS_RISK};
@@ -16,12 +17,11 @@ use super::handle::Operation;
 use super::lock::HeldLock;
 use super::lost::check_gone;
 use super::spawn::Run;
-use super::start::Configuration;
+use super::start::{Configuration, OwnChecks};
 use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history::{self, Past, Revision, Why};
-use crate::review::{CheckInputs, SharedRows};
 use crate::validate::must_be_acceptable;
 
 type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), Error>> + Send + 'a>;
@@ -224,26 +224,15 @@ impl Cluster {
 
             lock.unlock_on_error(work(lock.clone())).await?;
 
+            let own_checks = if ledger.admitted { OwnChecks::HaveRun } else { OwnChecks::AreDue };
+            let accepted = options.accepted.clone();
+            let launch = Launch { accepted, gone: options.gone, ..self.launch_of(&ledger.plan, own_checks) };
             let Reopened { mut operation, ports } =
-                lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
+                lock.unlock_on_error(self.reopen(past, purpose, &by, launch, lock.clone())).await?;
             if !is_undo {
                 self.succeed_older_operations(&mut operation, past.id(), &options.accepted, lock.clone())
                     .await;
             }
-
-            if let Some(hooks) = self.0.extras.hooks.clone() {
-                operation.set_hooks(Arc::new(hooks));
-            }
-            operation.set_caller(Arc::new(CheckInputs {
-                cluster: self.clone(),
-                runs_checks: !ledger.admitted,
-                joining: ledger.plan.change.add.clone(),
-                old_data: ledger.plan.request.options.old_data,
-                awaited: Awaited::default(),
-                rows: SharedRows::default(),
-            }));
-            operation.accept(options.accepted);
-            operation.state_gone(options.gone);
 
             let means = ports.control.means();
             let fallback = self.0.access.fallback_warning(means.as_ref());
@@ -303,15 +292,16 @@ impl Cluster {
         past: &Past,
         purpose: Option<Purpose>,
         by: &str,
+        mut launch: Launch,
         lock: Arc<HeldLock>,
     ) -> Result<Reopened, Error> {
         let ledger = past.ledger();
         let journal = self.open_journal(past.id()).await?;
 
         // Settings that a newer operation has changed for good, or has taken over, must not be restored.
-        let mut ceded = Vec::new();
         if !ledger.saved.is_empty() {
-            ceded = self.history_of(&ledger.plan.cluster_id).await?.lasting_settings_since(past.id());
+            launch.ceded_settings =
+                self.history_of(&ledger.plan.cluster_id).await?.lasting_settings_since(past.id());
         }
 
         // Other operations may have changed the members since the plan was made.
@@ -319,21 +309,14 @@ impl Cluster {
         let members = current_gateways(ledger, observation.as_ref());
         let expected = Some(expected::by_plan(&ledger.plan, &members));
         let ports = self.acting_ports(expected, &members, journal).await?;
+        launch.members = observation;
 
-        let ports_with_lock = Ports { lock, ..ports.clone() };
-        let by = history::truncate_name(by);
         // The event log may show that the last run went on after its last record in the journal.
         let seen = (past.last_seen() > past.last_record()).then_some(past.last_seen());
-        let operation = match purpose {
-            Some(purpose) => CoreOperation::resume_to(purpose, ports_with_lock, by, seen).await,
-            None => CoreOperation::resume_by(ports_with_lock, by, seen).await,
-        };
-        let mut operation = operation.map_err(|e| self.execution_error(e))?;
-
-        operation.cede_settings(ceded);
-        if let Some(observation) = &observation {
-            operation.see_members(observation);
-        }
+        let resumer = Resumer { by: history::truncate_name(by), purpose, seen };
+        let operation =
+            CoreOperation::resume_with(Ports { lock, ..ports.clone() }, Some(resumer), launch).await;
+        let operation = operation.map_err(|e| self.execution_error(e))?;
         Ok(Reopened { operation, ports })
     }
 }

@@ -7,10 +7,10 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::cure::Cure;
-use kwdb_scale_core::execute::{Operation as CoreOperation, Progress};
+use kwdb_scale_core::execute::{Launch, Operation as CoreOperation, Progress};
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observe::Awaited;
-use kwdb_scale_core::plan::{Refusal, Start, Step};
+use kwdb_scale_core::plan::{Plan, Refusal, Start, Step};
 use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::ClusterId;
@@ -32,6 +32,12 @@ use crate::validate::validate_plan;
 pub(super) enum Configuration {
     Compare,
     Trust,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum OwnChecks {
+    HaveRun,
+    AreDue,
 }
 
 /// # Starting a change
@@ -137,25 +143,29 @@ impl Cluster {
         let fallback = self.0.access.fallback_warning(means.as_ref());
         notes.extend(fallback.into_iter().flat_map(Progress::from_warning));
 
-        let operation = CoreOperation::begin(order, ports).await;
+        // The caller's checks have just run, before the lock was taken.
+        let launch = self.launch_of(plan, OwnChecks::HaveRun);
+        let operation = CoreOperation::begin_with(order, ports, launch).await;
         let mut operation = operation.map_err(|e| self.execution_error(e))?;
 
-        if let Some(hooks) = self.0.extras.hooks.clone() {
-            operation.set_hooks(Arc::new(hooks));
-        }
-        operation.set_caller(Arc::new(CheckInputs {
-            cluster: self.clone(),
-            // The caller's checks have just run, before the lock was taken.
-            runs_checks: false,
-            joining: operation.ledger().plan.change.add.clone(),
-            old_data: operation.ledger().plan.request.options.old_data,
-            awaited: Awaited::default(),
-            rows: SharedRows::default(),
-        }));
         let accepted = operation.ledger().accepted().clone();
         self.succeed_older_operations(&mut operation, &id, &accepted, lock.clone()).await;
 
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
+    }
+
+    /// Returns the options that give a run of `plan` the hooks and the inputs of checks of this cluster.
+    pub(super) fn launch_of(&self, plan: &Plan, own_checks: OwnChecks) -> Launch {
+        let inputs = CheckInputs {
+            cluster: self.clone(),
+            runs_checks: own_checks == OwnChecks::AreDue,
+            joining: plan.change.add.clone(),
+            old_data: plan.request.options.old_data,
+            awaited: Awaited::default(),
+            rows: SharedRows::default(),
+        };
+        let hooks = self.0.extras.hooks.clone().map(|hooks| Arc::new(hooks) as _);
+        Launch { hooks, caller: Some(Arc::new(inputs)), ..Launch::default() }
     }
 
     /// Checks whether a plan could be started now. Use it before you ask a person for confirmation.

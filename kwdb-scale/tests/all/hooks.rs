@@ -468,14 +468,14 @@ async fn hooks_keep_their_order_after_a_crash_at_any_journal_record() {
         let recorder = Arc::new(Recorder::new(&world));
 
         let crashing_ports = crashing_at(&ports, record, crash);
-        let mut operation = execute::Operation::begin(plan.clone(), crashing_ports).await.unwrap();
-        operation.set_hooks(recorder.clone());
+        let launch = execute::Launch { hooks: Some(recorder.clone()), ..execute::Launch::default() };
+        let beginning = execute::Operation::begin_with(plan.clone().into(), crashing_ports, launch.clone());
+        let mut operation = beginning.await.unwrap();
         operation.run().await;
         drop(operation);
 
         // If there is nothing to resume, every record has been covered.
-        let Ok(mut operation) = execute::Operation::resume(ports).await else { break };
-        operation.set_hooks(recorder.clone());
+        let Ok(mut operation) = execute::Operation::resume_with(ports, None, launch).await else { break };
         assert!(matches!(operation.run().await, End::Done(_)), "record {record}");
 
         let calls = &mut *recorder.calls.lock().unwrap();

@@ -92,7 +92,7 @@ impl Ledger {
         }
     }
 
-    /// Returns `true` if the operation has to [give way](crate::execute::Operation::give_way) before dead
+    /// Returns `true` if the operation has to [give way](crate::journal::Purpose::GiveWay) before dead
     /// nodes are removed: it has changed settings, or has marked a node that could take replicas. So has a repair
     /// that only has its last part left.
     pub fn hinders_repair(&self, observation: &Observation) -> bool {

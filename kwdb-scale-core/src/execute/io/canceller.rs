@@ -22,7 +22,7 @@ struct CancelCell {
 /// A handle that stops, undoes or suspends an operation from any thread. A running action is finished first.
 ///
 /// A request is lost if the process ends before the operation has journalled it. See
-/// [`Operation::resume_to`](crate::execute::Operation::resume_to) for a durable one.
+/// the [`purpose`](crate::execute::Resumer::purpose) of a resume for a durable one.
 ///
 /// A stop also waits for ranges that are dropping replicas because a node is marked. If a member went down
 /// during that time, KWDB would drop live replicas, which only a running operation can prevent. The wait

@@ -4,6 +4,7 @@ pub(super) mod canceller;
 mod comparison;
 pub(super) mod driver;
 mod hooks;
+pub(super) mod launch;
 pub(super) mod leftovers;
 pub(super) mod operation;
 mod perform;

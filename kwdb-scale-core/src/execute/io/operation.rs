@@ -1,28 +1,22 @@
 //! Begins, resumes and runs an operation.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_channel::mpsc;
 use futures_util::Stream;
-use futures_util::future::BoxFuture;
-use jiff::Timestamp;
 
 use super::canceller::Canceller;
 use super::driver::{Advance, Driver};
-use crate::comparison::Crash;
+use super::launch::{Inheritance, Launch, Resumer};
 use crate::execute::event::Progress;
 use crate::execute::machine::Machine;
-use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Purpose, Record};
-use crate::observation::Observation;
-use crate::observe::inputs::Caller;
+use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Record};
 use crate::plan::{Plan, Start, Step, Violation, check};
-use crate::ports::{HookRunner, LockGuard, PortError, Ports};
-use crate::request::NodeRef;
+use crate::ports::{LockGuard, PortError, Ports};
 use crate::topology::HostName;
 
 /// Plan rules that [`Operation::begin`] does not enforce, because programs may adjust a plan's policy, which
@@ -111,7 +105,15 @@ impl Operation {
     /// [`ExecuteError::EmptyPlan`], [`ExecuteError::Unsound`], [`ExecuteError::Consent`],
     /// [`ExecuteError::Lock`].
     pub async fn begin(start: impl Into<Start>, ports: Ports) -> Result<Self, ExecuteError> {
-        let Start { plan, consent, counts_rows, .. } = start.into();
+        Self::begin_with(start.into(), ports, Launch::default()).await
+    }
+
+    /// Like [`begin`](Self::begin), with options.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub async fn begin_with(start: Start, ports: Ports, launch: Launch) -> Result<Self, ExecuteError> {
+        let Start { plan, consent, counts_rows, .. } = start;
         if plan.is_empty() {
             return Err(ExecuteError::EmptyPlan);
         }
@@ -137,7 +139,7 @@ impl Operation {
         }
 
         let first_record_number = 1;
-        Ok(Self { driver: Driver::new(machine, ports, lock, first_record_number) })
+        Ok(Self::launch(Driver::new(machine, ports, lock, first_record_number), launch))
     }
 
     /// Resumes the operation that the journal records.
@@ -147,39 +149,18 @@ impl Operation {
     /// [`ExecuteError::Journal`], [`ExecuteError::Lock`], and [`ExecuteError::Unsound`] if the journal's plan
     /// does not pass [`check`].
     pub async fn resume(ports: Ports) -> Result<Self, ExecuteError> {
-        Self::resume_with(ports, Record::Resumed).await
+        Self::resume_with(ports, None, Launch::default()).await
     }
 
-    /// Like [`resume`](Self::resume), but records the caller's name `by`. `seen` is the last time that the
-    /// previous run was seen alive, if that was after its last record.
+    /// Like [`resume`](Self::resume), with options. The journal has the `resumer` before this returns.
     ///
     /// # Errors
     /// As [`resume`](Self::resume).
-    pub async fn resume_by(
+    pub async fn resume_with(
         ports: Ports,
-        by: impl Into<String>,
-        seen: Option<Timestamp>,
+        resumer: Option<Resumer>,
+        launch: Launch,
     ) -> Result<Self, ExecuteError> {
-        Self::resume_with(ports, Record::ResumedBy { by: by.into(), seen }).await
-    }
-
-    /// Like [`resume_by`](Self::resume_by), but only to undo or suspend the operation. The journal records
-    /// that before this returns. `by` names the caller, and `seen` is the last time that the previous run was
-    /// seen alive, if that was after its last record.
-    ///
-    /// # Errors
-    /// As [`resume`](Self::resume).
-    pub async fn resume_to(
-        purpose: Purpose,
-        ports: Ports,
-        by: impl Into<String>,
-        seen: Option<Timestamp>,
-    ) -> Result<Self, ExecuteError> {
-        Self::resume_with(ports, Record::ResumedTo { purpose, by: by.into(), seen }).await
-    }
-
-    /// Takes the lock, replays the journal, and appends `record`, which announces the resume.
-    async fn resume_with(ports: Ports, record: Record) -> Result<Self, ExecuteError> {
         // The first reading only finds the plan, which is needed to take the lock.
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let plan = Ledger::replay(records.iter().map(|r| &r.record))?.plan;
@@ -194,12 +175,29 @@ impl Operation {
 
         // The journal may come from a store that others can write to.
         validate(&ledger.plan)?;
+        let record = resumer.map_or(Record::Resumed, Resumer::into_record);
         ledger.apply(&record)?;
 
         let seq = records.len() as u64 + 1;
         let record = JournalRecord { seq, at: ports.clock.now(), record };
         ports.journal.append(&record).await.map_err(ExecuteError::Journal)?;
-        Ok(Self { driver: Driver::new(Machine::resume(ledger), ports, lock, seq + 1) })
+        Ok(Self::launch(Driver::new(Machine::resume(ledger), ports, lock, seq + 1), launch))
+    }
+
+    fn launch(mut driver: Driver, launch: Launch) -> Self {
+        driver.hook_runner = launch.hooks;
+        driver.caller = launch.caller;
+
+        let machine = &mut driver.machine;
+        machine.cede_settings(launch.ceded_settings);
+        if let Some(observation) = &launch.members {
+            machine.see_members(observation);
+        }
+        if !launch.accepted.is_empty() {
+            machine.accept(launch.accepted);
+        }
+        machine.state_gone(launch.gone);
+        Self { driver }
     }
 
     /// Returns the label with which the operation of a plan takes the lock. It contains the id of the plan.
@@ -207,74 +205,19 @@ impl Operation {
         format!("{} plan {} cluster {}", plan.kind(), plan.id, plan.cluster_id)
     }
 
-    /// Updates a resumed operation with the current members. It needs them if the plan's gateways have all
-    /// left the cluster.
-    #[doc(hidden)]
-    pub fn see_members(&mut self, observation: &Observation) {
-        self.driver.machine.see_members(observation);
-    }
-
-    /// Makes an undo leave settings alone that newer operations have changed for good.
-    #[doc(hidden)]
-    pub fn cede_settings(&mut self, names: Vec<String>) {
-        self.driver.machine.cede_settings(names);
-    }
-
-    /// Sets the source of the inputs of checks that only the caller has.
-    #[doc(hidden)]
-    pub fn set_caller(&mut self, caller: Arc<dyn Caller>) {
-        self.driver.caller = Some(caller);
-    }
-
-    /// Sets the runner for the plan's hooks. Without one, every hook fails.
-    pub fn set_hooks(&mut self, runner: Arc<dyn HookRunner>) {
-        self.driver.hook_runner = Some(runner);
-    }
-
-    /// Accepts the [risks](crate::assess::risks) with these names, as if the request did.
+    /// Gives the run what older operations have left. Call it before the first [`advance`](Self::advance).
     ///
-    /// The journal records this, so it also holds after later interruptions.
-    pub fn accept(&mut self, checks: BTreeSet<String>) {
-        if !checks.is_empty() {
-            self.driver.machine.accept(checks);
+    /// This is no part of a [`Launch`], because the record of a resume changes which operation has run last.
+    pub fn inherit(&mut self, inheritance: Inheritance) {
+        let machine = &mut self.driver.machine;
+        machine.note_crashes(inheritance.crashes);
+        if let Some((others, undo)) = inheritance.displaced {
+            machine.displace(others);
+            self.driver.make_way = Mutex::new(Some(undo));
         }
-    }
-
-    /// States that these machines will never come back, so that the operation no longer waits for them.
-    ///
-    /// For a leaving node, this replaces only the proof that its process has ended. The node must still be
-    /// marked, empty and down. For a new host, an undo no longer removes certificates or an installation
-    /// there.
-    pub fn state_gone(&mut self, machines: Vec<NodeRef>) {
-        self.driver.machine.state_gone(machines);
-    }
-
-    /// Undoes the operation so that dead nodes can be removed. Unlike
-    /// [`Cancel::Undo`](crate::execute::Cancel::Undo), this leaves nodes marked that are down.
-    pub fn give_way(&mut self) {
-        self.driver.machine.give_way();
-    }
-
-    /// Makes a repair await `undo` after its preflight has passed, and before its first step. `undo` must
-    /// make `others` [give way](Purpose::GiveWay). A repair that is refused leaves them alone.
-    #[doc(hidden)]
-    pub fn displace(&mut self, others: Vec<Ledger>, undo: BoxFuture<'static, Vec<Progress>>) {
-        self.driver.machine.displace(others);
-        self.driver.make_way = Mutex::new(Some(undo));
-    }
-
-    /// Makes the operation take over the settings that must stay as they are: those of the operations that it
-    /// [displaces](Self::displace), and the balancing that `holder` [holds](Ledger::held_balancing).
-    #[doc(hidden)]
-    pub fn inherit_settings(&mut self, holder: Option<&Ledger>, observation: &Observation) {
-        self.driver.machine.inherit_settings(holder, observation);
-    }
-
-    /// Names the members that a count of another operation has crashed. This run counts nothing while one of them
-    /// is a member.
-    #[doc(hidden)]
-    pub fn note_crashes(&mut self, crashes: Vec<Crash>) {
-        self.driver.machine.note_crashes(crashes);
+        if let Some(observation) = &inheritance.observation {
+            machine.inherit_settings(inheritance.balancing_holder.as_ref(), observation);
+        }
     }
 
     /// Returns the durable state.

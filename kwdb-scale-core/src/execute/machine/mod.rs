@@ -25,7 +25,6 @@ use std::collections::{BTreeSet, VecDeque};
 use jiff::Timestamp;
 
 use super::event::{Looked, Nudged, Order, Progress};
-use super::state::ending::Course;
 use super::state::{Stage, State};
 use super::steps::stages::rows;
 use crate::comparison::Crash;
@@ -152,13 +151,6 @@ impl Machine {
 
     pub(super) fn accept(&mut self, checks: BTreeSet<String>) {
         self.record(Record::Accepted { checks });
-    }
-
-    /// Turns the run into an undo, so that dead nodes can be removed.
-    pub(super) fn give_way(&mut self) {
-        self.record(Record::GaveWay);
-        self.state.stage = Stage::Undo;
-        self.state.ending.course = Course::GiveWay;
     }
 
     /// Notes the operations to undo before the first step of this repair.

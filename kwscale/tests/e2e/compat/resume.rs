@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use kwdb_scale_core::execute::{
-    Act, Cancel, End, ExecuteError, JournalRecord, Ledger, Operation, Ports, Record, StopReason,
+    Act, Cancel, End, ExecuteError, JournalRecord, Launch, Ledger, Operation, Ports, Record, StopReason,
 };
 use kwdb_scale_core::hook::{Hook, HookNode};
 use kwdb_scale_core::plan::{Plan, Step};
@@ -85,9 +85,8 @@ async fn assert_resumes(world: &World, before: &World, records: &[JournalRecord]
     let ports = ports_with_journal(world, records).await;
     let hooks = Arc::new(Hooks::default());
     let resume = async || {
-        let mut operation = Operation::resume(ports.clone()).await.unwrap();
-        operation.set_hooks(hooks.clone());
-        operation.run().await
+        let launch = Launch { hooks: Some(hooks.clone()), ..Launch::default() };
+        Operation::resume_with(ports.clone(), None, launch).await.unwrap().run().await
     };
 
     let mut end = resume().await;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use kwdb_scale_core::execute::{End, ExecuteError, Ledger, Operation, Ports, Record, Stopped};
+use kwdb_scale_core::execute::{End, ExecuteError, Launch, Ledger, Operation, Ports, Record, Stopped};
 use kwdb_scale_core::plan::{Plan, Refusal};
 use kwdb_scale_core::policy::{Policy, TS_REBALANCE};
 use kwdb_scale_core::ports::{CertificateControl, DecommissionControl, NodeLifecycle};
@@ -298,13 +298,14 @@ impl Trial {
         };
 
         let begun = self.world.now();
+        let launch = Launch { gone: self.gone.clone(), ..Launch::default() };
         let mut operation = if journal.all_records().await.is_empty() {
             let consent = self.plan.consent();
-            Operation::begin(self.plan.clone().approve(consent.unwrap_or_default()), ports).await?
+            Operation::begin_with(self.plan.clone().approve(consent.unwrap_or_default()), ports, launch)
+                .await?
         } else {
-            Operation::resume(ports).await?
+            Operation::resume_with(ports, None, launch).await?
         };
-        operation.state_gone(self.gone.clone());
         journal.trigger.lock().unwrap().canceller = Some(operation.canceller());
         let end = operation.run().await;
 
