@@ -73,17 +73,28 @@
 //! | [`certs`] | CA, node and client certificates like those of `kwbase cert` |
 //! | [`programs`] | writes executables that a test can run immediately |
 //!
-//! The crate has no features.
+//! Only [`model`], [`cli`], [`memory`] and [`contract`] exist without the default feature `lab`. The feature `sim` of
+//! `kwdb-scale` leaves it off.
 
+// The model has a few items that only the servers use.
+#![cfg_attr(not(feature = "lab"), allow(dead_code, unreachable_pub, unused_imports))]
+
+#[cfg(feature = "lab")]
 pub mod certs;
 pub mod cli;
 pub mod contract;
+#[cfg(feature = "lab")]
 mod http;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "lab", target_os = "linux"))]
 pub mod lab;
+mod loopback;
 pub mod memory;
 pub mod model;
+#[cfg(feature = "lab")]
 mod pgwire;
+#[cfg(feature = "lab")]
 pub mod process;
+#[cfg(feature = "lab")]
 pub mod programs;
+#[cfg(feature = "lab")]
 pub mod standin;

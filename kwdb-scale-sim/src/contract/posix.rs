@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::TransportFixture;
 use super::wait::{TIMEOUT, assert_kind, expect_error, wait_until};
-use crate::process::refusing_address;
+use crate::loopback::refusing_address;
 
 /// Checks that the exit code and both output streams are returned, and that invalid UTF-8 is replaced.
 ///

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener as StdListener};
+use std::net::TcpListener as StdListener;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use super::hub::{Hub, NodeServer, Port, User, acceptor};
 use super::socket_address;
 use super::wire::NodeCerts;
+use crate::loopback::bind_any_port;
 use crate::model::{Phase, ProcessView, Shared};
 
 pub use super::hub::Pace;
@@ -129,12 +130,6 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<Address>> {
     held.iter().map(|listener| Ok(Address::new(listener.local_addr()?.to_string()))).collect()
 }
 
-/// Binds a loopback address without listening on it. While the socket is kept, connections to it are refused
-/// and no other program can take the port.
-pub fn refusing_address() -> io::Result<(TcpSocket, Address)> {
-    bind_any_port(TcpSocket::new_v4()?)
-}
-
 /// Returns `count` loopback addresses for servers that start later, or that restart.
 ///
 /// While the sockets are kept, Linux gives these ports to no outgoing connection and to no program that asks
@@ -147,12 +142,6 @@ pub fn reserve_addresses(count: usize) -> io::Result<(Vec<TcpSocket>, Vec<Addres
         bind_any_port(socket)
     };
     (0..count).map(reserve).collect()
-}
-
-fn bind_any_port(socket: TcpSocket) -> io::Result<(TcpSocket, Address)> {
-    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
-    let address = Address::new(socket.local_addr()?.to_string());
-    Ok((socket, address))
 }
 
 async fn serve_ports(server: &Arc<NodeServer>, view: &ProcessView) -> io::Result<JoinSet<()>> {

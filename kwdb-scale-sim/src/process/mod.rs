@@ -30,7 +30,9 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, exit};
 
-pub use listeners::{Listeners, Pace, free_addresses, refusing_address, reserve_addresses};
+pub use listeners::{Listeners, Pace, free_addresses, reserve_addresses};
+
+pub use crate::loopback::refusing_address;
 #[cfg(target_os = "linux")]
 pub(crate) use store::random;
 pub(crate) use store::write_private;
