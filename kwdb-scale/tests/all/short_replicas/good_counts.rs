@@ -185,9 +185,12 @@ async fn scale_out_keeps_counts_of_arrivals_while_it_waits_for_balance() {
 #[tokio::test(start_paused = true)]
 async fn scale_out_counts_an_arrival_only_when_that_count_can_be_kept() {
     let plant = plant_with_usual_ids(3).await;
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "pumps", 60) };
+    plant.world.cluster().create_table(table).unwrap();
+    plant.world.advance(15 * MINUTE);
     let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
     // Copies are under way all the time, so each arrival stays unsettled for a minute.
-    plant.world.cluster().set_series_costs("plant", "meters", Duration::ZERO, MINUTE / 2).unwrap();
+    plant.world.cluster().set_series_costs("plant", "pumps", Duration::ZERO, Duration::from_secs(5)).unwrap();
 
     plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
 
@@ -196,6 +199,6 @@ async fn scale_out_counts_an_arrival_only_when_that_count_can_be_kept() {
     let mut held = series_ranges(&plant.world);
     held.retain(|range| plant.holders(*range).contains(&NodeId(4)));
     let held = held.len();
-    assert!(held > 2);
+    assert!(held > 20, "only {held} replicas have arrived");
     assert!((held..=held + 2).contains(&arrivals), "{held} arrivals were counted {arrivals} times");
 }
