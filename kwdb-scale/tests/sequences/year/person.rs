@@ -106,11 +106,16 @@ impl Year<'_> {
                 continue;
             }
 
-            let answer = self.cluster.safe_to_wipe([node.id]).await.map_err(|error| error.to_string())?;
-            if !answer.is_yes() {
-                return Err(format!("3: a lost machine cannot be used again: {answer}"));
+            // A machine can be listed twice, or be lost again before it has had another node.
+            let store = node.host.store_key(&node.host.stores[0]);
+            let is_wiped = self.scene.world.cluster().store_files(&store).is_empty();
+            if !is_wiped {
+                let answer = self.cluster.safe_to_wipe([node.id]).await.map_err(|error| error.to_string())?;
+                if !answer.is_yes() {
+                    return Err(format!("3: a lost machine cannot be used again: {answer}"));
+                }
+                self.scene.world.cluster().wipe_store(&store);
             }
-            self.scene.world.cluster().wipe_store(&node.host.store_key(&node.host.stores[0]));
 
             let spares = &mut self.site.state().spares;
             spares.retain(|spare| *spare != machine);
