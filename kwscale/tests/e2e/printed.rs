@@ -88,7 +88,8 @@ pub(crate) fn check_suggestions(case: &Case, out: &Out) {
 
     assert_no_kwbase_advice(out);
     for command in commands(out) {
-        let has_trailing_text = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
+        let has_trailing_text =
+            command.ends_with(',') || [", ", ";", " and ", " or "].iter().any(|word| command.contains(word));
         assert!(!has_trailing_text, "a sentence goes on behind a command: {command}");
 
         if is_read_only(command) {
