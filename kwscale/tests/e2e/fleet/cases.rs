@@ -41,13 +41,18 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
 fn plant_secret_in_units(fleet: &Fleet<'_>) {
     fleet.root_on_members(&format!(
         "sed -i '/^EnvironmentFile=/a Environment=UNIT_TOKEN={SECRET}' /etc/systemd/system/kaiwudb.service; \
-         sed -i '/^ExecStop=/a ExecStopPost=/bin/true --password={SECRET}' /etc/systemd/system/kaiwudb.service; \
          systemctl daemon-reload"
     ));
 }
 
 /// Searches the plan, the journal, and all that the commands print which read units.
 fn assert_secret_stays_on_the_hosts(fleet: &Fleet<'_>) {
+    // This comes after the installation, which refuses to copy an unknown command.
+    fleet.root_on_members(&format!(
+        "sed -i '/^ExecStop=/a ExecStopPost=/bin/true --password={SECRET}' /etc/systemd/system/kaiwudb.service; \
+         systemctl daemon-reload"
+    ));
+
     let commands =
         ["hosts", "status", "history", "check scale-in db4", "safe-to-wipe db4", "observe -o /dev/stdout"];
     for command in commands {
