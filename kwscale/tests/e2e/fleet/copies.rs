@@ -92,8 +92,9 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
 
     // Behind NAT, a machine has only its store to show.
     fleet.root("adm", "mkdir /var/lib/kaiwudb.node-4");
-    fleet.run_with_entry("ssh = \"adm\"", "safe-to-wipe db4").exit(REFUSED).says(&["--accept site"]);
-    fleet.run_with_entry("ssh = \"adm\"", "safe-to-wipe db4 --accept site").exit(0);
+    let ask = |options| fleet.run_with_entry("ssh = \"adm\"", &format!("safe-to-wipe db4 {options}"));
+    ask("--accept directories").exit(REFUSED).says(&["--accept site"]);
+    ask("--accept directories,site").exit(0);
 }
 
 /// The inspection of db2 takes longer than `status` waits for a silent host.
