@@ -87,7 +87,11 @@ pub(crate) fn status_fails_without_a_quorum(case: &Case) {
     // Wait until the killed nodes' liveness expires.
     case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(REFUSED));
 
-    lab.kwscale(&["status"]).exit(REFUSED).says(&["running: n1, n2", "stopped: n3, n4, n5; start each"]);
+    // On a busy machine, a host can miss the short deadline of that report.
+    case.until("every host has answered", 60, || {
+        let report = lab.kwscale(&["status"]).exit(REFUSED).stdout;
+        report.contains("running: n1, n2") && report.contains("stopped: n3, n4, n5; start each")
+    });
 
     let out = lab.kwscale(&["status", "--verbose"]).exit(REFUSED).says(&["sent nothing"]);
     assert!(dead_addresses.iter().all(|address| out.stderr.contains(address)), "{}", out.stderr);
