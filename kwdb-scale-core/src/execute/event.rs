@@ -285,11 +285,13 @@ pub enum Progress {
         /// `true` if their compression is unknown, so that far less may be sent.
         is_upper_bound: bool,
     },
-    /// Something that a person should know. A display can skip it, because a [`Note`](Self::Note), the
-    /// evidence of the step or the result tells the same.
+    /// Something that a person should know.
     Warning {
         /// The warning.
         warning: Warning,
+        /// `false` if the evidence of the step or the result tells the same, so that a display can skip it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        stands_alone: bool,
     },
     /// The rows of all time-series ranges are being compared, before the operation copies any. Sent every two
     /// seconds.
@@ -304,10 +306,14 @@ pub enum Progress {
 }
 
 impl Progress {
-    /// Returns the events that report a warning: a note for displays, and the warning itself.
-    #[doc(hidden)]
-    pub fn from_warning(warning: Warning) -> [Self; 2] {
-        [Self::Note { text: warning.to_string() }, Self::Warning { warning }]
+    /// Creates the event for a warning that nothing else tells.
+    pub fn warning(warning: Warning) -> Self {
+        Self::Warning { warning, stands_alone: true }
+    }
+
+    /// Creates the event for a warning that the evidence of the step or the result repeats.
+    pub(super) fn warning_in_result(warning: Warning) -> Self {
+        Self::Warning { warning, stands_alone: false }
     }
 
     /// Serializes the event as one line of canonical JSON, with its schema ([`EVENT_SCHEMA`]) and without a

@@ -126,7 +126,7 @@ impl Cluster {
             let warning = claim.hold_lock(&**store).await.err().map(|error| lock_warning(&error));
             if warning != reported {
                 match warning.clone() {
-                    Some(warning) => Progress::from_warning(warning).into_iter().for_each(&publish),
+                    Some(warning) => publish(Progress::warning(warning)),
                     None => publish(Progress::Note { text: OTHERS_ARE_OUT.to_owned() }),
                 }
                 reported = warning;

@@ -175,7 +175,7 @@ impl Cluster {
         };
 
         let text = format!("the {} could not be undone completely: {failure}", past.goal());
-        report.extend(Progress::from_warning(Warning::new(WarningKind::OtherOperation, text)));
+        report.push(Progress::warning(Warning::new(WarningKind::OtherOperation, text)));
         report
     }
 }

@@ -245,7 +245,7 @@ impl Cluster {
                 began: past.began(),
                 progressed: past.last_progress(),
                 by,
-                notes: fallback.into_iter().flat_map(Progress::from_warning).collect(),
+                notes: fallback.into_iter().map(Progress::warning).collect(),
             };
             Ok(Operation::spawn(run, self))
         })

@@ -108,8 +108,10 @@ impl Cluster {
     async fn create_run(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
         let mut notes = Vec::new();
         for leftover in self.remove_leftovers(history).await {
-            notes.push(Progress::Note { text: leftover.to_string() });
-            notes.extend(leftover.warning().map(|warning| Progress::Warning { warning }));
+            notes.push(match leftover.warning() {
+                Some(warning) => Progress::warning(warning),
+                None => Progress::Note { text: leftover.to_string() },
+            });
         }
 
         // Only a repair gets here with a damaged journal or with changed hooks.
@@ -119,12 +121,12 @@ impl Cluster {
                  continues",
                 damaged.id
             );
-            notes.extend(Progress::from_warning(Warning::new(WarningKind::OtherOperation, text)));
+            notes.push(Progress::warning(Warning::new(WarningKind::OtherOperation, text)));
         }
 
         if let Some(difference) = self.describe_changed_hooks(&order.plan.request) {
             let text = format!("{difference}, so do the work of the missing ones by hand");
-            notes.extend(Progress::from_warning(Warning::new(WarningKind::HookSkipped, text)));
+            notes.push(Progress::warning(Warning::new(WarningKind::HookSkipped, text)));
         }
 
         let plan = &order.plan;
@@ -141,7 +143,7 @@ impl Cluster {
         let clock = ports.clock.clone();
         let means = ports.control.means();
         let fallback = self.0.access.fallback_warning(means.as_ref());
-        notes.extend(fallback.into_iter().flat_map(Progress::from_warning));
+        notes.extend(fallback.map(Progress::warning));
 
         // The caller's checks have just run, before the lock was taken.
         let launch = self.launch_of(plan, OwnChecks::HaveRun);

@@ -149,7 +149,7 @@ impl Snapshot {
                 self.doing = Some(what.clone());
                 self.clear_step_progress();
             }
-            Progress::Warning { warning } => self.add_warning(warning),
+            Progress::Warning { warning, .. } => self.add_warning(warning),
             Progress::Acting { .. } => self.waiting_for = None,
             Progress::Replicas { left, of, eta, .. } => {
                 self.replicas = Some((*left, *of));
@@ -280,7 +280,7 @@ impl Event {
     /// Returns the warning, if the event is one.
     pub fn warning(&self) -> Option<&Warning> {
         match self {
-            Self::Progress { progress: Progress::Warning { warning }, .. } => Some(warning),
+            Self::Progress { progress: Progress::Warning { warning, .. }, .. } => Some(warning),
             _ => None,
         }
     }

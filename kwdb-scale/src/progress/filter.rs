@@ -14,9 +14,9 @@ const REPEAT_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 
 /// Selects the events that are worth a line in a log, as `kwscale apply` does.
 ///
-/// An operation reports after every poll. The filter passes each step, action and note, an update of a count
-/// or a wait every five seconds, and an unchanged one once a minute. It leaves out details, and events whose
-/// text another event or the result has, such as [`Progress::Warning`].
+/// An operation reports after every poll. The filter passes each step, action, note and warning, an update of
+/// a count or a wait every five seconds, and an unchanged one once a minute. It leaves out details, and events
+/// whose text another event or the result has.
 ///
 /// ```no_run
 /// # async fn example(operation: kwdb_scale::Operation) {
@@ -59,7 +59,8 @@ impl EventFilter {
                 self.wait_reason = text;
                 return false;
             }
-            Progress::Detail { .. } | Progress::Warning { .. } | Progress::Ended { .. } => return false,
+            Progress::Warning { stands_alone, .. } => return *stands_alone,
+            Progress::Detail { .. } | Progress::Ended { .. } => return false,
             Progress::Waiting { .. } if text == self.wait_reason => return false,
             Progress::Bytes { of, .. } | Progress::TimeSeriesBytes { of, .. }
                 if *of < Self::MIN_BYTES_SHOWN =>

@@ -143,10 +143,10 @@ impl Reader {
     }
 }
 
-fn outage_warning(error: &PortError) -> [Event; 2] {
+fn outage_warning(error: &PortError) -> Event {
     let text = format!("no progress can be shown until the store answers ({})", error.chain());
     let warning = Warning::new(WarningKind::StoreDown, text);
-    Progress::from_warning(warning).map(|progress| Event::Progress { at: Timestamp::now(), progress })
+    Event::Progress { at: Timestamp::now(), progress: Progress::warning(warning) }
 }
 
 impl Source for Reader {
@@ -159,7 +159,7 @@ impl Source for Reader {
                 sleep(RETRY_PAUSE).await;
                 let warning = self.failing_since.is_none().then(|| outage_warning(&error));
                 let outage = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-                return (warning.into_iter().flatten().collect(), outage < self.patience);
+                return (Vec::from_iter(warning), outage < self.patience);
             }
         };
 

@@ -72,7 +72,7 @@ impl SharedRun {
     /// Updates the snapshot and sends the event to all subscribers. Both happen under one lock, so that no
     /// subscriber misses an event or sees it twice.
     pub(crate) fn publish(&self, at: Timestamp, progress: Progress) {
-        if let Progress::Warning { warning } = &progress {
+        if let Progress::Warning { warning, .. } = &progress {
             let label = self.live().snapshot.label.clone();
             trace_warning(&label.unwrap_or_default(), warning);
         }

@@ -224,6 +224,7 @@ async fn lines_of_failing_scale_in(members: u16, cause: fn(&World)) -> Vec<Strin
             } => {
                 lines.push(text);
             }
+            Event::Progress { progress: Progress::Warning { warning, .. }, .. } => lines.push(warning.text),
             _ => {}
         }
     }

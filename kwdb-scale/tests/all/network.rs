@@ -92,15 +92,16 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
     cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
 }
 
-/// Asserts that an operation ends as done. Returns the text of its notes and waits, each with its time.
+/// Asserts that an operation ends as done. Returns the text of its notes, warnings and waits, each with its time.
 async fn assert_finishes(operation: Operation) -> Vec<(Timestamp, String)> {
     let mut events = operation.events();
     let mut lines = Vec::new();
     while let Some(event) = events.next().await {
-        if let Event::Progress { at, progress, .. } = event
-            && let Progress::Note { text } | Progress::Waiting { waiting_for: text, .. } = progress
-        {
-            lines.push((at, text));
+        let Event::Progress { at, progress } = event else { continue };
+        match progress {
+            Progress::Note { text } | Progress::Waiting { waiting_for: text, .. } => lines.push((at, text)),
+            Progress::Warning { warning, .. } => lines.push((at, warning.text)),
+            _ => {}
         }
     }
 

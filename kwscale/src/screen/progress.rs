@@ -150,8 +150,7 @@ impl TerminalDisplay {
                 self.activity = None;
             }
             Progress::Detail { .. } if !self.verbose => {}
-            // A note or the result has the text of each warning too.
-            Progress::Warning { .. } => {}
+            Progress::Warning { stands_alone: false, .. } => {}
             // The title of the step already says this.
             Progress::Acting { act: Act::Mark { .. } | Act::MarkGone { .. } } => {}
             // The bar shows the bytes of the copy.

@@ -152,7 +152,7 @@ impl Transition<'_> {
         match failure {
             // No step of a repair waits for the result, so nothing else would show it now.
             Some(warning) if self.state.stage == Stage::Step && self.state.is_repair() => self.warn(warning),
-            failure => self.warn_without_note(failure),
+            failure => self.warn_in_result(failure),
         }
     }
 }

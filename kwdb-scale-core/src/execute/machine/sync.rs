@@ -95,9 +95,7 @@ impl Machine {
                     "the store is down; nothing is begun until it returns, for up to {limit:#} ({})",
                     failure.describe()
                 );
-                for progress in Progress::from_warning(Warning::new(WarningKind::StoreDown, text)) {
-                    self.notify_now(progress);
-                }
+                self.notify_now(Progress::warning(Warning::new(WarningKind::StoreDown, text)));
                 self.store_outage = Some(Outage { since: at, failure, next_poll: at });
             }
         }
@@ -229,7 +227,7 @@ impl Machine {
     /// listeners.
     pub(super) fn end_without_record(&mut self, stopped: Stopped) {
         if let Some(warning) = warnings::missed_pause(&self.state, stopped.reason) {
-            self.notify_now(Progress::Warning { warning });
+            self.notify_now(Progress::warning_in_result(warning));
         }
         let end = summary::with_evidence(&self.state, stopped);
 

@@ -487,7 +487,7 @@ impl Transition<'_> {
             }
             warnings.into_iter().for_each(|warning| self.warn(warning));
         } else {
-            self.warn_without_note(warnings);
+            self.warn_in_result(warnings);
         }
 
         let has_crashed = !comparison.crashes.is_empty();
@@ -515,7 +515,7 @@ impl Transition<'_> {
         }
         lines.extend(warnings.iter().map(ToString::to_string));
 
-        self.warn_without_note(warnings);
+        self.warn_in_result(warnings);
         lines
     }
 
@@ -565,8 +565,8 @@ impl Transition<'_> {
             return self.await_hook();
         }
 
-        self.warn_without_note(steps::stages::undo::final_warnings(self.state));
-        self.warn_without_note(warnings::stream_gaps(&self.state.ledger));
+        self.warn_in_result(steps::stages::undo::final_warnings(self.state));
+        self.warn_in_result(warnings::stream_gaps(&self.state.ledger));
 
         let mut notes = steps::stages::undo::summary(self.state, note);
         notes.extend(self.state.ledger.stream_gaps.iter().map(ToString::to_string));
@@ -588,7 +588,7 @@ impl Transition<'_> {
             return self.await_hook();
         }
 
-        self.warn_without_note(warnings::stream_gaps(&self.state.ledger));
+        self.warn_in_result(warnings::stream_gaps(&self.state.ledger));
 
         let ledger = &self.state.ledger;
         let mut notes = ledger.notes.clone();
@@ -604,7 +604,7 @@ impl Transition<'_> {
     }
 
     pub(super) fn stop(&mut self, stopped: Stopped) {
-        self.warn_without_note(warnings::missed_pause(self.state, stopped.reason));
+        self.warn_in_result(warnings::missed_pause(self.state, stopped.reason));
         self.end(summary::with_evidence(self.state, stopped));
     }
 
@@ -622,13 +622,13 @@ impl Transition<'_> {
     }
 
     pub(super) fn warn(&mut self, warning: Warning) {
-        self.effects.extend(Progress::from_warning(warning).map(Output::Notify));
+        self.notify(Progress::warning(warning));
     }
 
     /// Sends warnings that the result of the operation describes.
-    pub(super) fn warn_without_note(&mut self, warnings: impl IntoIterator<Item = Warning>) {
+    pub(super) fn warn_in_result(&mut self, warnings: impl IntoIterator<Item = Warning>) {
         for warning in warnings {
-            self.notify(Progress::Warning { warning });
+            self.notify(Progress::warning_in_result(warning));
         }
     }
 

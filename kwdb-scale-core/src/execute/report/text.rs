@@ -132,7 +132,7 @@ fn describe_progress(progress: &Progress) -> String {
         Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),
         Progress::WaitReason { reason } => format!("waiting: {reason}"),
         Progress::Note { text } | Progress::Detail { text } => text.clone(),
-        Progress::Warning { warning } => warning.to_string(),
+        Progress::Warning { warning, .. } => warning.to_string(),
         Progress::StepDone { note, .. } => format!("done: {note}"),
         Progress::Ended { end: End::Done(_) } => "done".to_owned(),
         Progress::Ended { end: End::Undone(_) } => "undone".to_owned(),

@@ -300,14 +300,14 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
         let text = format!("{state} unchanged for {patience:#}: {figures}{leases}");
         if !is_near {
-            ctx.warn_without_note(Warning::new(WarningKind::NotBalanced, &text));
+            ctx.warn_in_result(Warning::new(WarningKind::NotBalanced, &text));
         }
         return Verdict::Done(text);
     }
 
     if is_late {
         let text = format!("uneven after {:#}, and KWDB keeps balancing: {figures}", policy.balance_deadline);
-        ctx.warn_without_note(Warning::new(WarningKind::NotBalanced, &text));
+        ctx.warn_in_result(Warning::new(WarningKind::NotBalanced, &text));
         return Verdict::Done(text);
     }
     if let Some(failure) = failure {
@@ -321,7 +321,7 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
 
 fn end_unbalanced(ctx: &mut Ctx<'_>, cause: &str, figures: &str) -> Verdict {
     let warning = Warning::new(WarningKind::NotBalanced, format!("not balanced, because {cause}: {figures}"));
-    ctx.warn_without_note(warning.clone());
+    ctx.warn_in_result(warning.clone());
     Verdict::Done(warning.to_string())
 }
 

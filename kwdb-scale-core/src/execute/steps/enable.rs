@@ -18,8 +18,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
                 "{}; run systemctl enable there, or its node will not start at boot",
                 stopped.message
             );
-            ctx.note(text.clone());
-            ctx.warn_without_note(warning(&ctx.state.ledger, host));
+            ctx.warn_in_result(warning(&ctx.state.ledger, host));
             Verdict::Done(text)
         }
         verdict => verdict,

@@ -82,7 +82,7 @@ fn start_or_skip(ctx: &mut Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
     };
 
     let text = format!("the {hook} hook for {} was skipped: {reason}", name(ledger, node));
-    ctx.warn_without_note(Warning::new(WarningKind::HookSkipped, &text).with_node(node).with_hook(hook));
+    ctx.warn_in_result(Warning::new(WarningKind::HookSkipped, &text).with_node(node).with_hook(hook));
     Verdict::Done(text)
 }
 

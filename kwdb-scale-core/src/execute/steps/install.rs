@@ -58,9 +58,12 @@ pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verd
     let (refusals, warnings): (Vec<_>, Vec<_>) =
         assessment.findings.into_iter().partition(|finding| finding.severity == Severity::Refuse);
     for warning in warnings.iter().filter(|warning| !plan.findings.contains(warning)) {
-        ctx.note(warning.to_string());
         if warning.severity == Severity::Warn {
-            ctx.warn_without_note(Warning::new(WarningKind::HostCheck, &warning.message));
+            let cure = warning.cure.as_ref().map(|cure| format!("; {cure}")).unwrap_or_default();
+            let text = format!("[{}] {}{cure}", warning.check, warning.message);
+            ctx.warn(Warning::new(WarningKind::HostCheck, text));
+        } else {
+            ctx.note(warning.to_string());
         }
     }
 

@@ -44,6 +44,6 @@ pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
 }
 
 fn leave_unrestored(ctx: &mut Ctx<'_>, name: &str, why: String) -> Verdict {
-    ctx.warn_without_note(Warning::new(WarningKind::SettingKept, &why).with_setting(name));
+    ctx.warn_in_result(Warning::new(WarningKind::SettingKept, &why).with_setting(name));
     Verdict::Done(why)
 }

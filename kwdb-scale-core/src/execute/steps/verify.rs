@@ -109,7 +109,7 @@ pub(super) fn decide(
 
     for warning in full_disks::warnings(ctx) {
         ctx.state.notes.say_at_end([warning.to_string()]);
-        ctx.warn_without_note(warning);
+        ctx.warn_in_result(warning);
     }
     super::workload::streams::record_gaps(ctx);
     Verdict::Done(describe_end_state(ctx, &views, left, finish))

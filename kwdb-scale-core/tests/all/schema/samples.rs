@@ -437,7 +437,7 @@ pub(super) fn sample_events() -> Vec<Progress> {
         Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
         Progress::Note { text: "t".into() },
         Progress::Detail { text: "t".into() },
-        Progress::Warning { warning: Warning::new(WarningKind::NodeDown, "t").with_node(NodeId(4)) },
+        Progress::warning(Warning::new(WarningKind::NodeDown, "t").with_node(NodeId(4))),
         Progress::Bytes { left: 1 << 30, of: 1 << 40, eta: None },
         Progress::TimeSeriesBytes { left: 1 << 30, of: 1 << 40, is_upper_bound: false },
         Progress::Comparing { counted: 400, of: 1040, eta: Some(SignedDuration::from_secs(120)) },

@@ -230,18 +230,18 @@ async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_ag
     assert_eq!(dead_time(&world), "30m0s");
 }
 
-async fn notes_until_the_mark(operation: &Operation) -> String {
-    let mut notes = String::new();
+async fn warnings_until_the_mark(operation: &Operation) -> String {
+    let mut warnings = String::new();
     let mut events = operation.events();
     loop {
         let Event::Progress { progress, .. } = events.next().await.unwrap() else { continue };
         match progress {
-            Progress::Note { text } => notes.push_str(&text),
+            Progress::Warning { warning, .. } => warnings.push_str(&warning.text),
             Progress::Acting { act: Act::MarkGone { .. } } => break,
             _ => {}
         }
     }
-    notes
+    warnings
 }
 
 /// A repair lowers `server.time_until_store_dead`, so that the new node learns sooner that n3 is dead. Here
@@ -256,12 +256,12 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
         ClusterBuilder::simulated(&world).ports(move |ports| Ports { settings: settings.clone(), ..ports });
     let operation = start(&builder.build().await.unwrap(), replace_n3()).await;
 
-    let notes = notes_until_the_mark(&operation).await;
+    let warnings = warnings_until_the_mark(&operation).await;
 
     let most_of_its_ranges = 50;
     assert!(ranges_on_n3(&world).len() > most_of_its_ranges, "the mark must not wait for the copies");
     let denied_statement = "SET CLUSTER SETTING server.time_until_store_dead = '2m0s';";
-    assert!(notes.contains(denied_statement), "{notes}");
+    assert!(warnings.contains(denied_statement), "{warnings}");
 }
 
 async fn start_second_repair_after_stopping_the_first(world: &World) -> (Cluster, Operation) {

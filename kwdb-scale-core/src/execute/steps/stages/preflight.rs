@@ -118,7 +118,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         refusing.iter().find(|finding| comparison::CHECKS.contains(&finding.check.as_str()))
     {
         for warning in ctx.state.ledger.short_replica_warnings() {
-            ctx.warn_without_note(warning);
+            ctx.warn_in_result(warning);
         }
         return Verdict::Stop(rows::stops::for_refusal(ctx.state, refusal, refusals));
     }

@@ -114,7 +114,7 @@ fn warn_of_kept_marks(ctx: &mut Ctx<'_>) {
     let kept = &ctx.state.ledger.stopped | &ctx.state.ledger.adopted;
     for node in possibly_marked(ctx, &kept) {
         let text = format!("{} stays marked after the undo, and leaves", name(&ctx.state.ledger, node));
-        ctx.warn_without_note(Warning::new(WarningKind::MarkKept, text).with_node(node));
+        ctx.warn_in_result(Warning::new(WarningKind::MarkKept, text).with_node(node));
     }
 }
 
@@ -250,7 +250,7 @@ fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
             let is_taken_over =
                 name == TIME_UNTIL_DEAD || (name == TS_REBALANCE && ctx.state.ending.gives_way());
             if !is_taken_over {
-                ctx.warn_without_note(Warning::new(WarningKind::SettingKept, &text).with_setting(name));
+                ctx.warn_in_result(Warning::new(WarningKind::SettingKept, &text).with_setting(name));
             }
             work.settings.insert(0, text);
             continue;
@@ -348,7 +348,7 @@ fn repeat_stop_for_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]
         match verdict::attempt(ctx, Act::Stop { node }, &what) {
             Verdict::Stop(stopped) => {
                 let text = format!("{}; disable its unit or container by hand", stopped.message);
-                ctx.warn_without_note(Warning::new(WarningKind::StartAtBoot, text).with_node(node));
+                ctx.warn_in_result(Warning::new(WarningKind::StartAtBoot, text).with_node(node));
                 work.stop_failed.insert(node, stopped.message);
             }
             verdict => return Some(verdict),

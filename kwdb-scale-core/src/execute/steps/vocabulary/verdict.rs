@@ -108,17 +108,17 @@ impl Ctx<'_> {
         }
     }
 
-    /// Sends a warning and its note, unless this step has already sent them.
+    /// Sends a warning, unless this step has already sent it.
     pub(in crate::execute) fn warn(&mut self, warning: Warning) {
         if self.state.notes.say_once(warning.to_string()) {
-            self.notify.extend(Progress::from_warning(warning));
+            self.notify.push(Progress::warning(warning));
         }
     }
 
-    /// Like [`warn`](Self::warn), where the step's wait or evidence takes the place of the note.
-    pub(in crate::execute) fn warn_without_note(&mut self, warning: Warning) {
+    /// Like [`warn`](Self::warn), for a warning that the step's wait or evidence repeats.
+    pub(in crate::execute) fn warn_in_result(&mut self, warning: Warning) {
         if self.state.notes.say_once(warning.to_string()) {
-            self.notify.push(Progress::Warning { warning });
+            self.notify.push(Progress::warning_in_result(warning));
         }
     }
 

@@ -240,7 +240,7 @@ fn await_fallen(ctx: &mut Ctx<'_>, work: &mut Proving, fallen: Vec<NodeId>) -> V
 }
 
 fn give_up_on(ctx: &mut Ctx<'_>, node: NodeId, why: String) -> Verdict {
-    ctx.warn_without_note(Warning::new(WarningKind::RowsNotCompared, why.clone()).with_node(node));
+    ctx.warn_in_result(Warning::new(WarningKind::RowsNotCompared, why.clone()).with_node(node));
     Verdict::Stop(stops::until_healthy(ctx.state, &why))
 }
 
