@@ -173,8 +173,6 @@ pub(super) struct Looked {
 }
 
 /// The reason for a wait during which data moves as expected.
-///
-/// Its `Display` form is the text of the [`Progress::Waiting`] events that it explains.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 #[non_exhaustive]
@@ -191,6 +189,29 @@ pub enum WaitReason {
         /// The new nodes, by host.
         nodes: BTreeMap<HostName, NodeId>,
     },
+}
+
+/// The cause of a sleep between two polls.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Wait {
+    For(String),
+    Moves(WaitReason),
+}
+
+impl Wait {
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::For(what) => what.clone(),
+            Self::Moves(reason) => reason.to_string(),
+        }
+    }
+
+    pub(super) fn into_event(self, until: Timestamp) -> Progress {
+        match self {
+            Self::For(waiting_for) => Progress::Waiting { waiting_for, until },
+            Self::Moves(reason) => Progress::WaitReason { reason },
+        }
+    }
 }
 
 /// An event that reports the progress of an operation to the caller.
@@ -254,8 +275,7 @@ pub enum Progress {
         /// Ranges that the new nodes will have once the spread is even.
         of: u64,
     },
-    /// The typed reason for the [`Waiting`](Self::Waiting) events that follow with the same text. Sent when
-    /// it changes.
+    /// The operation is waiting, and data moves as expected. Sent in place of [`Waiting`](Self::Waiting).
     WaitReason {
         /// The reason.
         reason: WaitReason,

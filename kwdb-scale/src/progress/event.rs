@@ -150,7 +150,7 @@ impl Snapshot {
                 self.clear_step_progress();
             }
             Progress::Warning { warning, .. } => self.add_warning(warning),
-            Progress::Acting { .. } => self.waiting_for = None,
+            Progress::Acting { .. } => self.set_wait(None),
             Progress::Replicas { left, of, eta, .. } => {
                 self.replicas = Some((*left, *of));
                 self.eta = *eta;
@@ -163,10 +163,10 @@ impl Snapshot {
                 self.time_series_bytes = Some((*left, *of));
                 self.is_upper_bound = *is_upper_bound;
             }
-            Progress::Waiting { waiting_for, .. } => self.waiting_for = Some(waiting_for.clone()),
-            Progress::Comparing { .. } => self.waiting_for = Some(progress.to_string()),
+            Progress::Waiting { waiting_for, .. } => self.set_wait(Some(waiting_for.clone())),
+            Progress::Comparing { .. } => self.set_wait(Some(progress.to_string())),
             Progress::Ended { end } => {
-                self.waiting_for = None;
+                self.set_wait(None);
                 self.end = Some(end.clone());
                 self.ended = Some(at);
             }
@@ -176,9 +176,11 @@ impl Snapshot {
             }
             _ => {}
         }
+    }
 
-        // A reason is kept only while it describes the current wait.
-        self.wait_reason.take_if(|reason| self.waiting_for != Some(reason.to_string()));
+    fn set_wait(&mut self, waiting_for: Option<String>) {
+        self.waiting_for = waiting_for;
+        self.wait_reason = None;
     }
 
     fn add_warning(&mut self, warning: &Warning) {
@@ -208,7 +210,7 @@ impl Snapshot {
         self.is_upper_bound = false;
         self.spread = None;
         self.eta = None;
-        self.waiting_for = None;
+        self.set_wait(None);
     }
 
     fn write_bytes_and_eta(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -419,7 +421,6 @@ mod tests {
         let mut snapshot = scale_in_with_replicas_left(31, 58);
         let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
 
-        snapshot.apply(snapshot.began, &waiting_for("31 replicas to move"));
         assert_eq!(snapshot.to_string(), line, "the count already says this");
 
         snapshot.apply(snapshot.began, &waiting_for("n1 is down"));

@@ -33,8 +33,6 @@ const REPEAT_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 pub struct EventFilter {
     /// The last line about each subject in the current step, with its time.
     last: BTreeMap<String, (String, Timestamp)>,
-    /// The text of the last [`Progress::WaitReason`], which the counts already convey.
-    wait_reason: String,
 }
 
 impl EventFilter {
@@ -55,13 +53,10 @@ impl EventFilter {
                 self.last.clear();
                 return true;
             }
-            Progress::WaitReason { .. } => {
-                self.wait_reason = text;
-                return false;
-            }
+            // The counts say the same.
+            Progress::WaitReason { .. } => return false,
             Progress::Warning { stands_alone, .. } => return *stands_alone,
             Progress::Detail { .. } | Progress::Ended { .. } => return false,
-            Progress::Waiting { .. } if text == self.wait_reason => return false,
             Progress::Bytes { of, .. } | Progress::TimeSeriesBytes { of, .. }
                 if *of < Self::MIN_BYTES_SHOWN =>
             {

@@ -85,8 +85,6 @@ struct TerminalDisplay {
     /// The last wait that was too long for the status line and was printed above it, without its digits.
     last_overflow: String,
     steps: usize,
-    /// The text of the last `Progress::WaitReason`, which the bar already conveys.
-    wait_reason: String,
     verbose: bool,
 }
 
@@ -105,7 +103,6 @@ impl TerminalDisplay {
             activity: None,
             last_overflow: String::new(),
             steps: 0,
-            wait_reason: String::new(),
             verbose,
         }
     }
@@ -141,14 +138,8 @@ impl TerminalDisplay {
             Progress::Spread { ranges, of } => {
                 self.replicas = Some(Gauge { moved: *ranges, total: *of, caption: text });
             }
-            Progress::WaitReason { .. } => {
-                self.wait_reason = text;
-                self.activity = None;
-            }
             // Data moves as expected, so the bar says more than the text of the wait.
-            Progress::Waiting { .. } if self.replicas.is_some() && text == self.wait_reason => {
-                self.activity = None;
-            }
+            Progress::WaitReason { .. } if self.replicas.is_some() => self.activity = None,
             Progress::Detail { .. } if !self.verbose => {}
             Progress::Warning { stands_alone: false, .. } => {}
             // The title of the step already says this.
@@ -157,9 +148,10 @@ impl TerminalDisplay {
             Progress::Acting {
                 act: Act::Install { action: InstallAction::Programs { .. } | InstallAction::Image { .. }, .. },
             } if self.bytes.is_some() => self.activity = None,
-            Progress::Acting { .. } | Progress::Waiting { .. } | Progress::Comparing { .. } => {
-                self.set_activity(text, columns)
-            }
+            Progress::Acting { .. }
+            | Progress::Waiting { .. }
+            | Progress::WaitReason { .. }
+            | Progress::Comparing { .. } => self.set_activity(text, columns),
             Progress::Ended { .. } => return self.bar.finish_and_clear(),
             // Skip the note of the last step: the result, printed next, includes it.
             Progress::StepDone { step, .. } if *step == self.steps => {}
@@ -254,7 +246,6 @@ mod tests {
             step(2, "wait until n5 holds no data"),
             replicas(1358, 0.0, no_estimate),
             wait_reason(1358),
-            waits("1358 replicas to move"),
             replicas(731, 1213.0, Some(9130)),
             waits("731 replicas to move; r77 is being copied"),
             waits(
@@ -262,7 +253,6 @@ mod tests {
             ),
             replicas(1, 1213.0, Some(37)),
             wait_reason(1),
-            waits("1 replica to move"),
             replicas(0, 1213.0, Some(0)),
             waits("3 samples that agree on zero (1 so far)"),
             replicas(0, 1213.0, Some(0)),
@@ -291,7 +281,6 @@ mod tests {
             },
             Progress::Spread { ranges: 7, of: 43 },
             Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
-            waits("an even spread: ranges and leases move to n6"),
             Progress::Spread { ranges: 41, of: 43 },
             waits("r77 to be copied to s16, for an even spread: node 1: 44 ranges 10 leases"),
         ]

@@ -2,6 +2,7 @@
 
 use super::io::Output;
 use super::transition::Transition;
+use crate::execute::event::Wait;
 use crate::execute::event::{Order, Progress};
 use crate::execute::members::late_calls::Call;
 use crate::execute::report::text::describe_action;
@@ -42,7 +43,6 @@ impl Transition<'_> {
             return;
         }
 
-        self.state.notes.change_wait_reason(None);
         self.state.timers.begin_action(order.via.clone());
         self.notify(Progress::Acting { act });
         self.effects.push_back(Output::Act(Box::new(order)));
@@ -136,7 +136,7 @@ impl Transition<'_> {
 
         self.state.hooks.set_awaited(true);
         let waiting_for = format!("the {hook} hook for {}", name(&self.state.ledger, node));
-        self.sleep(later(self.at, self.state.policy().poll), waiting_for);
+        self.sleep(later(self.at, self.state.policy().poll), Wait::For(waiting_for));
     }
 
     pub(super) fn finish_hook(&mut self, result: Result<(), String>) {

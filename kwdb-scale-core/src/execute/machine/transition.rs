@@ -13,7 +13,7 @@ use super::sight::{self, Sight};
 use super::{exit, silent_hosts, waits};
 use crate::assess::Assessment;
 use crate::comparison::{Comparison, Crash};
-use crate::execute::event::{Look, Looked, Progress, WaitReason};
+use crate::execute::event::{Look, Looked, Progress, Wait};
 use crate::execute::report::summary;
 use crate::execute::report::warnings;
 use crate::execute::state::ending::{Course, Halt};
@@ -245,7 +245,7 @@ impl Transition<'_> {
         if let Some(rest) = self.state.schedule.end_rest() {
             let has_news = self.state.witnesses.roll_call().has_changed_since(&previous_roll_call)
                 || !looked.nudged.is_empty();
-            return if has_news { self.poll() } else { self.rest(rest.until, rest.waiting_for) };
+            return if has_news { self.poll() } else { self.rest(rest.until, rest.wait) };
         }
 
         self.state.schedule.note_poll(looked.scan_took);
@@ -375,13 +375,12 @@ impl Transition<'_> {
         match verdict {
             Verdict::Again => self.poll(),
             Verdict::Wait(waiting_for) => {
-                self.state.notes.change_wait_reason(None);
-                self.wait(sight::describe_silence(self.state, looked).unwrap_or(waiting_for));
+                self.wait(Wait::For(sight::describe_silence(self.state, looked).unwrap_or(waiting_for)));
             }
             Verdict::Act(act) if act.needs_witnesses() && !self.state.has_enough_witnesses() => {
                 self.follow_verdict(Verdict::Wait("the members to answer".to_owned()), looked, obs);
             }
-            Verdict::Moving(reason) => self.wait_for_moves(reason),
+            Verdict::Moving(reason) => self.wait(Wait::Moves(reason)),
             Verdict::Unfit(problems) => self.return_to_preflight(problems),
             Verdict::Act(Act::Mark { nodes }) if steps::stages::recheck::is_due(self.state, obs, &nodes) => {
                 self.begin(Stage::Recheck)
@@ -399,41 +398,34 @@ impl Transition<'_> {
         }
     }
 
-    fn wait_for_moves(&mut self, reason: WaitReason) {
-        let waiting_for = reason.to_string();
-        if self.state.notes.change_wait_reason(Some(reason.clone())) {
-            self.notify(Progress::WaitReason { reason });
-        }
-        self.wait(waiting_for);
-    }
-
     /// Waits for the next poll, or stops the operation if the stage has reached its time limit.
-    fn wait(&mut self, waiting_for: String) {
+    fn wait(&mut self, wait: Wait) {
         // This starts the stage's timer only if it is not running yet.
         let entered = self.state.timers.enter(self.at);
         let deadline = later(entered, waits::time_limit(self.state));
 
         if self.at >= deadline {
-            self.stop(waits::timed_out(self.state, &waiting_for));
+            self.stop(waits::timed_out(self.state, &wait.describe()));
         } else if self.state.requests.has_due() {
             // Nudges are waiting to be sent, and they go out with a poll.
             self.poll();
         } else {
-            self.rest(waits::time_of_next_poll(self.state, self.at).min(deadline), waiting_for);
+            self.rest(waits::time_of_next_poll(self.state, self.at).min(deadline), wait);
         }
     }
 
     /// Sleeps until the step's next poll. If that is far away, watches the members at the policy's interval.
-    fn rest(&mut self, until: Timestamp, waiting_for: String) {
+    fn rest(&mut self, until: Timestamp, wait: Wait) {
         let next_roll_call = later(self.at, self.state.policy().poll);
         if next_roll_call < until {
-            self.state.schedule.begin_rest(Rest { until, next_roll_call, waiting_for: waiting_for.clone() });
+            self.state.schedule.begin_rest(Rest { until, next_roll_call, wait: wait.clone() });
         }
-        self.sleep(until.min(next_roll_call), waiting_for);
+        self.sleep(until.min(next_roll_call), wait);
     }
 
-    pub(super) fn sleep(&mut self, until: Timestamp, waiting_for: String) {
-        self.notify(Progress::Waiting { waiting_for: waiting_for.clone(), until });
+    pub(super) fn sleep(&mut self, until: Timestamp, wait: Wait) {
+        let waiting_for = wait.describe();
+        self.notify(wait.into_event(until));
         self.effects.push_back(Output::Sleep(Sleep { until, waiting_for }));
     }
 
@@ -454,7 +446,7 @@ impl Transition<'_> {
         }
 
         self.state.enter(Stage::Preflight, self.at);
-        self.wait(format!("the cluster to be healthy before the start: {first}"));
+        self.wait(Wait::For(format!("the cluster to be healthy before the start: {first}")));
     }
 
     /// Journals what a comparison has found. A copy that has arrived short is journalled only if its cure fails.

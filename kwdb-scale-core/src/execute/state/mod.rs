@@ -343,7 +343,6 @@ impl State {
         self.hooks.enter_stage();
         self.interrupted.enter_stage();
         self.notes.allow_repeats();
-        self.notes.change_wait_reason(None);
     }
 
     /// Applies a record to the ledger and the guard, and returns it if it is to be journalled.

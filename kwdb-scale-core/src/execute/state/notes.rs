@@ -2,12 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::execute::event::WaitReason;
-
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Notes {
     said: BTreeSet<String>,
-    wait_reason: Option<WaitReason>,
     /// The lines that follow the evidence of the steps in the result.
     closing_lines: Vec<String>,
 }
@@ -20,11 +17,6 @@ impl Notes {
 
     pub(in crate::execute) fn allow_repeats(&mut self) {
         self.said.clear();
-    }
-
-    /// Returns `true` if the reason differs from the last one.
-    pub(in crate::execute) fn change_wait_reason(&mut self, reason: Option<WaitReason>) -> bool {
-        std::mem::replace(&mut self.wait_reason, reason) != self.wait_reason
     }
 
     pub(in crate::execute) fn say_at_end(&mut self, lines: impl IntoIterator<Item = String>) {

@@ -2,6 +2,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use crate::execute::event::Wait;
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Schedule {
     last_scan: SignedDuration,
@@ -15,7 +17,7 @@ pub(in crate::execute) struct Schedule {
 pub(in crate::execute) struct Rest {
     pub until: Timestamp,
     pub next_roll_call: Timestamp,
-    pub waiting_for: String,
+    pub wait: Wait,
 }
 
 impl Schedule {
