@@ -11,6 +11,7 @@ use kwdb_scale_core::topology::{HostName, NodeId};
 use kwdb_scale_local::operator;
 
 use super::appraisal::Appraisal;
+use super::failure::Failure;
 use super::machine::Route;
 use super::memory::only_death;
 use super::reader::inspect;
@@ -25,7 +26,7 @@ use crate::review::SharedRows;
 impl Controller {
     /// Resumes an operation. If that continues a withdrawal, new hosts that do not answer, or whose process
     /// does not join, are declared gone, so that the undo does not wait for them.
-    pub(super) async fn resume(&self, appraisal: &Appraisal, id: &str) -> Result<Operation, Error> {
+    pub(super) async fn resume(&self, appraisal: &Appraisal, id: &str) -> Result<Operation, Failure> {
         let past = appraisal.operation(id)?;
         let mut options = appraisal.resume_options();
         // To accept a crash covers no later one.
@@ -36,7 +37,7 @@ impl Controller {
         if past.withdrawn_at.is_some() {
             options = options.gone(self.hosts_to_give_up(appraisal, past).await);
         }
-        self.cluster.resume_with(past, options).await
+        Ok(self.cluster.resume_with(past, options).await?)
     }
 
     /// Undoes the operation `id`, whose new node does not start. Fails instead unless the same change passes
@@ -47,7 +48,7 @@ impl Controller {
         id: &str,
         others: &[HostName],
         rows: &SharedRows,
-    ) -> Result<Operation, Error> {
+    ) -> Result<Operation, Failure> {
         let past = appraisal.operation(id)?;
         let lost = past.ledger().plan.gone();
         // A mere test is not worth a count of the survivors that a quorum needs.
@@ -57,14 +58,14 @@ impl Controller {
                 if lost.is_empty() { Change::add(host) } else { Change::replace(lost.clone(), host).gone() };
             async move {
                 let request = self.cluster.request_for(appraisal.desired.with_options(change))?;
-                self.cluster.review_once(&request, rows).await?.into_plan()
+                Ok(self.cluster.review_once(&request, rows).await?.into_plan()?)
             }
         });
         // The plan is only a test, and a later round begins the change.
         drop(self.unless_outdated(appraisal, planned.await).await?);
 
         let options = appraisal.resume_options().gone(self.hosts_to_give_up(appraisal, past).await);
-        self.cluster.undo_with(past, options).await
+        Ok(self.cluster.undo_with(past, options).await?)
     }
 
     /// Returns the new hosts of `past` that its undo should declare gone, so that it does not wait for them.
@@ -91,11 +92,11 @@ impl Controller {
         appraisal: &Appraisal,
         change: Change,
         rows: &SharedRows,
-    ) -> Result<Operation, Error> {
+    ) -> Result<Operation, Failure> {
         let cluster = &self.cluster;
         let plan = async {
             let request = cluster.request_for(appraisal.desired.with_options(change))?;
-            cluster.review_once(&request, rows).await?.into_plan()
+            Ok(cluster.review_once(&request, rows).await?.into_plan()?)
         };
         let plan = plan.await;
         let plan = self.unless_outdated(appraisal, plan).await?;
@@ -104,9 +105,8 @@ impl Controller {
         // Controllers take a repair by `controller:…` in the history as proof that the machine is off.
         // Nothing is fenced here, so a repair is recorded as by `controller-unfenced:…`.
         let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
-        cluster
-            .start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&appraisal.revision))
-            .await
+        let must_be_current = |_| cluster.must_have_revision(&appraisal.revision);
+        Ok(cluster.start_after(plan.by(initiator(role)), must_be_current).await?)
     }
 
     /// Plans the repair of a lost node, switches its machine off under the lock, and starts the plan.
@@ -117,7 +117,7 @@ impl Controller {
         host: &HostName,
         spares: &[HostName],
         rows: &SharedRows,
-    ) -> Result<Operation, Error> {
+    ) -> Result<Operation, Failure> {
         let loss = Loss { node, host, fences: &appraisal.conclusion.fences };
         let planned = loss.plan(&self.cluster, &appraisal.desired, spares, rows).await;
         let Repair { plan, still_runs, route } = self.unless_outdated(appraisal, planned).await?;
@@ -132,7 +132,7 @@ impl Controller {
             // all controllers take that as proof that the machine is off. The preflight repeats the other
             // checks.
             if still_runs && self.cluster.is_running(&appraisal.observation, node).await == Some(true) {
-                return Err(repair::ineffective_fence_error(host));
+                return Err(repair::ineffective_fence(host));
             }
             Ok(())
         });
@@ -147,7 +147,7 @@ impl Controller {
         id: &str,
         node: NodeId,
         host: &HostName,
-    ) -> Result<Operation, Error> {
+    ) -> Result<Operation, Failure> {
         let cluster = self.cluster.clone();
 
         // `Route::Trusted` assumes that the host's `transport` and `ssh` keys lead to the right machine.
@@ -166,9 +166,9 @@ impl Controller {
         node: NodeId,
         host: &HostName,
         route: Route,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Failure> {
         let Some(fence) = &self.fence else {
-            return Err(Alert::NoFence(host.clone()).into_error(ErrorReason::FenceFailed));
+            return Err(Failure::of_repair(Alert::NoFence(host.clone()), ErrorReason::FenceFailed));
         };
         self.cluster.must_have_revision(&appraisal.revision).await?;
 
@@ -183,7 +183,11 @@ impl Controller {
 
     /// Returns `planned`, but replaces its error with `Outdated` if the journals have changed. A faster
     /// controller may have begun the same change, and the refusal that follows is no failure.
-    async fn unless_outdated<T>(&self, appraisal: &Appraisal, planned: Result<T, Error>) -> Result<T, Error> {
+    async fn unless_outdated<T>(
+        &self,
+        appraisal: &Appraisal,
+        planned: Result<T, Failure>,
+    ) -> Result<T, Failure> {
         if planned.is_err() {
             self.cluster.must_have_revision(&appraisal.revision).await?;
         }

@@ -1,15 +1,13 @@
 //! The causes for which a controller calls a person.
 
-use std::error::Error as _;
 use std::fmt;
 
 use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::{Decision, Objection};
-use crate::error::{Error, ErrorReason};
+use crate::error::Error;
 
 /// A cause that needs a person. `Display` says what has happened and what to do.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -181,11 +179,6 @@ pub enum Alert {
     },
 }
 
-/// The source of an error that has an alert of its own.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Cause(Alert);
-
 impl Alert {
     /// Returns a short, stable name, such as `no-spare`, for the label of a metric.
     pub fn kind(&self) -> &'static str {
@@ -220,23 +213,12 @@ impl Alert {
         }
     }
 
-    /// Returns the error of a repair that raises this alert in place of [`Failing`](Self::Failing).
-    pub(super) fn into_error(self, reason: ErrorReason) -> Error {
-        let error = PortError::new(PortErrorKind::Denied, "it needs a person");
-        Error::because(reason, "the repair has not begun", error.with_source(Cause(self)))
-    }
-
-    /// Returns the alert for a failed `action`, or for a failure to read the facts if that is `None`. It is
-    /// the general `Failing`, unless [`into_error`](Self::into_error) has wrapped a more specific alert in
-    /// `error`.
-    pub(super) fn of_failure(action: Option<&Decision>, error: &Error) -> Self {
-        match error.source().and_then(|port| port.source()?.downcast_ref()) {
-            Some(Cause(alert)) => alert.clone(),
-            None => Self::Failing {
-                action: action.cloned().map(Box::new),
-                error: error.to_string(),
-                cures: error.cures(),
-            },
+    /// Returns the alert for a failed `action`, or for a failure to read the facts if that is `None`.
+    pub(super) fn failing(action: Option<&Decision>, error: &Error) -> Self {
+        Self::Failing {
+            action: action.cloned().map(Box::new),
+            error: error.to_string(),
+            cures: error.cures(),
         }
     }
 

@@ -219,11 +219,12 @@ impl Memory {
     }
 
     /// Counts a failure of `action`, or of reading the facts if that is `None`, and schedules the retry.
-    /// Returns an alert if the error is not transient, or the failures have gone on for `alert_after`.
+    /// Returns `alert` if the error is not transient, or the failures have gone on for `alert_after`.
     pub(super) fn note_failure(
         &mut self,
         action: Option<&Decision>,
         error: &Error,
+        alert: Alert,
         now: Timestamp,
         limits: &Limits,
     ) -> Option<Alert> {
@@ -246,7 +247,7 @@ impl Memory {
             count: earlier_failures + 1,
             retry_at: later(now, limits.retry_delay(earlier_failures)),
             error: error.to_string(),
-            alert: is_alert.then(|| Alert::of_failure(action, error)),
+            alert: is_alert.then_some(alert),
         };
         let alert = failure.alert();
 

@@ -37,6 +37,7 @@ mod appraisal;
 mod decide;
 mod decision;
 mod downtime;
+mod failure;
 mod handle;
 mod limits;
 mod machine;

@@ -11,6 +11,7 @@ use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::decide::Fences;
+use super::failure::Failure;
 use super::machine::{self, Route};
 use super::memory::deaths;
 use super::service::{self, FENCE_DEADLINE};
@@ -41,7 +42,7 @@ impl Loss<'_> {
         desired: &Desired,
         spares: &[HostName],
         rows: &SharedRows,
-    ) -> Result<Repair, Error> {
+    ) -> Result<Repair, Failure> {
         let planning = plan_with_any(spares, |spare| {
             let change = if spare.is_some() {
                 Change::replace([self.node], spare)
@@ -60,7 +61,7 @@ impl Loss<'_> {
         cluster: &Cluster,
         change: Change,
         rows: &SharedRows,
-    ) -> Result<Repair, Error> {
+    ) -> Result<Repair, Failure> {
         let request = cluster.request_for(change)?;
         let uncounted = SharedRows::without_counting();
         let mut review = cluster.review_once(&request, &uncounted).await?;
@@ -89,19 +90,19 @@ impl Loss<'_> {
 
         // An earlier fence of this machine has not stopped its node.
         if still_runs && self.fences.include_own {
-            return Err(ineffective_fence_error(self.host));
+            return Err(ineffective_fence(self.host));
         }
         let may_run = still_runs || mismatch.is_some();
         let must_allow_fence = |plan: &Plan| {
             let objection = self.fences.objection(&[&first_findings[..], &plan.findings].concat(), may_run);
-            objection.map_or(Ok(()), |objection| Err(objection_error(self.host, objection, diagnosis)))
+            objection.map_or(Ok(()), |objection| Err(refused_fence(self.host, objection, diagnosis)))
         };
         must_allow_fence(&plan)?;
 
         // A count can crash a survivor that the quorum needs, so it comes after every other objection.
         if observation.has_series() {
             if let Some(objection) = machine::find_other_user(cluster, &observation, self.node, route).await {
-                return Err(objection_error(self.host, objection, diagnosis));
+                return Err(refused_fence(self.host, objection, diagnosis));
             }
             plan = plan_on(cluster, &observation, &request, rows).await?;
             must_allow_fence(&plan)?;
@@ -125,9 +126,9 @@ async fn plan_on(
 pub(super) async fn plan_with_any<T, F>(
     hosts: &[HostName],
     plan: impl Fn(Option<HostName>) -> F,
-) -> Result<T, Error>
+) -> Result<T, Failure>
 where
-    F: Future<Output = Result<T, Error>>,
+    F: Future<Output = Result<T, Failure>>,
 {
     let result = plan(hosts.first().cloned()).await;
     if result.as_ref().is_err_and(may_depend_on_host) {
@@ -141,17 +142,21 @@ where
 }
 
 /// Returns `true` if planning with another new host could avoid this error.
-fn may_depend_on_host(error: &Error) -> bool {
+fn may_depend_on_host(failure: &Failure) -> bool {
+    let error = &failure.error;
     matches!(error, Error::Refused(_) | Error::Spec(_)) || error.reason() == Some(ErrorReason::FenceRefused)
 }
 
-pub(super) fn ineffective_fence_error(host: &HostName) -> Error {
-    Alert::FenceFailed(host.clone()).into_error(ErrorReason::FenceFailed)
+pub(super) fn ineffective_fence(host: &HostName) -> Failure {
+    Failure::of_repair(Alert::FenceFailed(host.clone()), ErrorReason::FenceFailed)
 }
 
-fn objection_error(host: &HostName, objection: Objection, diagnosis: Option<Diagnosis>) -> Error {
+fn refused_fence(host: &HostName, objection: Objection, diagnosis: Option<Diagnosis>) -> Failure {
     let diagnosis = diagnosis.unwrap_or(Diagnosis::Unknown);
-    Alert::NotFenced { host: host.clone(), objection, diagnosis }.into_error(ErrorReason::FenceRefused)
+    Failure::of_repair(
+        Alert::NotFenced { host: host.clone(), objection, diagnosis },
+        ErrorReason::FenceRefused,
+    )
 }
 
 /// Switches the machine of `node` off, if the same nodes are down as in the `earlier` observation, nothing
@@ -164,13 +169,15 @@ pub(super) async fn fence(
     node: NodeId,
     host: &HostName,
     route: Route,
-) -> Result<(), Error> {
+) -> Result<(), Failure> {
     let what = format!("{host} is not fenced");
 
     // Keep the lock for as long as the fence may take, so that no other operation begins while the machine
     // may still be switched off.
     match lock.extend(FENCE_DEADLINE).await {
-        Err(error) if error.kind() != PortErrorKind::Unsupported => return Err(Error::port(what, error)),
+        Err(error) if error.kind() != PortErrorKind::Unsupported => {
+            return Err(Error::port(what, error).into());
+        }
         _ => {}
     }
 
@@ -178,10 +185,10 @@ pub(super) async fn fence(
     if deaths(&observation) != deaths(earlier) {
         let why = format!("{node} is back, or another node is down too");
         let error = PortError::new(PortErrorKind::Unreachable, why);
-        return Err(Error::because(ErrorReason::Outdated, what, error));
+        return Err(Error::because(ErrorReason::Outdated, what, error).into());
     }
     if let Some(objection) = machine::find_other_user(cluster, &observation, node, route).await {
-        return Err(objection_error(host, objection, diagnose(&observation, node, None)));
+        return Err(refused_fence(host, objection, diagnose(&observation, node, None)));
     }
 
     let facts = cluster.ports_of(&observation).facts;
@@ -194,7 +201,7 @@ pub(super) async fn fence(
              from the controller to each"
         );
         let error = PortError::new(PortErrorKind::Unreachable, why);
-        return Err(Error::because(ErrorReason::MembersDisagree, what, error));
+        return Err(Error::because(ErrorReason::MembersDisagree, what, error).into());
     }
 
     // This fails if the lock was lost during the checks above.

@@ -11,6 +11,7 @@ use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use super::appraisal::Appraisal;
 use super::decide::crash_alert;
+use super::failure::Failure;
 use super::limits::later;
 use super::memory::{StopByCount, is_of_failed_counts, only_death};
 use super::{Alert, Controller, Decision, Report, Wait};
@@ -35,18 +36,18 @@ impl Controller {
                 let decision = appraisal.conclusion.decision.clone();
                 self.reporter.report_decision(&decision);
 
-                let error = match Box::pin(self.act(&appraisal)).await {
+                let failure = match Box::pin(self.act(&appraisal)).await {
                     Ok(()) => return Ok(decision),
-                    Err(error) => error,
+                    Err(failure) => failure,
                 };
 
                 decisions += 1;
-                if error.reason() == Some(ErrorReason::Outdated) && decisions < MOST_DECISIONS {
+                if failure.error.reason() == Some(ErrorReason::Outdated) && decisions < MOST_DECISIONS {
                     continue;
                 }
 
-                self.note_failure(Some(&decision), &error);
-                return match error {
+                self.note_failure(Some(&decision), &failure.error, failure.alert(&decision));
+                return match failure.error {
                     Error::Busy(_) => Ok(Decision::Wait(Wait::Running)),
                     error => Err(error),
                 };
@@ -59,7 +60,7 @@ impl Controller {
     async fn appraise_and_alert(&mut self) -> Result<Appraisal, Error> {
         let appraisal = self.appraise().await;
         self.handle.state().last_round = Some(self.now());
-        let appraisal = appraisal.inspect_err(|error| self.note_failure(None, error))?;
+        let appraisal = appraisal.inspect_err(|error| self.note_failure_to_read(error))?;
         let conclusion = &appraisal.conclusion;
 
         let memory = &mut self.memory;
@@ -73,7 +74,7 @@ impl Controller {
         self.reporter.update_alerts(&mut memory.raised, conclusion.alerts.clone());
 
         if let Some(error) = &appraisal.unknown {
-            self.note_failure(None, error);
+            self.note_failure_to_read(error);
             if matches!(conclusion.decision, Decision::Wait(_) | Decision::CallPerson(_)) {
                 self.reporter.report_decision(&conclusion.decision);
             }
@@ -94,9 +95,13 @@ impl Controller {
         appraisal.unless_incomplete()
     }
 
+    fn note_failure_to_read(&mut self, error: &Error) {
+        self.note_failure(None, error, Alert::failing(None, error));
+    }
+
     /// Counts a failure of `action`, or of reading if that is `None`. Reports it if it is new, and raises its
     /// alert once that is due.
-    fn note_failure(&mut self, action: Option<&Decision>, error: &Error) {
+    fn note_failure(&mut self, action: Option<&Decision>, error: &Error, alert: Alert) {
         if error.reason() == Some(ErrorReason::Closed) {
             return;
         }
@@ -107,13 +112,13 @@ impl Controller {
             self.reporter.report(Report::Failed(message));
         }
 
-        if let Some(alert) = self.memory.note_failure(action, error, self.now(), &self.limits) {
+        if let Some(alert) = self.memory.note_failure(action, error, alert, self.now(), &self.limits) {
             self.reporter.raise(&mut self.memory.raised, alert);
         }
     }
 
     /// Carries out a decision, and waits until its operation has ended or stopped.
-    async fn act(&mut self, appraisal: &Appraisal) -> Result<(), Error> {
+    async fn act(&mut self, appraisal: &Appraisal) -> Result<(), Failure> {
         let decision = &appraisal.conclusion.decision;
         let rows = &SharedRows::default();
         // These futures are large, and would otherwise fill the stack of a debug build.
@@ -142,14 +147,14 @@ impl Controller {
             self.report_crash(crash);
         }
         let result = match started {
-            Ok(operation) => Box::pin(self.follow(&operation, appraisal)).await,
-            Err(error) => Err(error),
+            Ok(operation) => Box::pin(self.follow(&operation, appraisal)).await.map_err(Failure::from),
+            Err(failure) => Err(failure),
         };
 
         // If the machine was switched off but its repair has failed, say so now. The next round may be unable
         // to read anything.
-        if let (Err(error), Decision::Repair { host, .. }) = (&result, decision)
-            && error.reason() != Some(ErrorReason::FenceFailed)
+        if let (Err(failure), Decision::Repair { host, .. }) = (&result, decision)
+            && failure.error.reason() != Some(ErrorReason::FenceFailed)
             && only_death(&appraisal.observation).is_some_and(|death| self.memory.has_fenced(death))
         {
             self.reporter.raise(&mut self.memory.raised, Alert::Fenced(host.clone()));

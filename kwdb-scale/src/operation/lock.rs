@@ -35,10 +35,10 @@ impl HeldLock {
         }
     }
 
-    pub(super) async fn unlock_on_error<T>(
+    pub(super) async fn unlock_on_error<T, E>(
         &self,
-        work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let result = work.await;
         if result.is_err() {
             self.unlock().await;

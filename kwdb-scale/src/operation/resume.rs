@@ -24,7 +24,7 @@ use crate::error::{Error, ErrorReason};
 use crate::history::{self, Past, Revision, Why};
 use crate::validate::must_be_acceptable;
 
-type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), Error>> + Send + 'a>;
+type WorkUnderLock<'a, E> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), E>> + Send + 'a>;
 
 /// The options of [`Cluster::resume_with`] and [`Cluster::undo_with`]. The default resumes the operation as
 /// it was planned.
@@ -177,13 +177,13 @@ impl Cluster {
 
     /// Takes the lock, does `work`, and runs an unfinished operation again as a task. `purpose` asks to undo
     /// or pause it, and `None` to continue it. If `work` fails, nothing is recorded.
-    pub(crate) fn run_again_after<'a>(
+    pub(crate) fn run_again_after<'a, E: From<Error> + Send + 'a>(
         &'a self,
         past: &'a Past,
         purpose: Option<Purpose>,
         options: ResumeOptions,
-        work: WorkUnderLock<'a>,
-    ) -> BoxFuture<'a, Result<Operation, Error>> {
+        work: WorkUnderLock<'a, E>,
+    ) -> BoxFuture<'a, Result<Operation, E>> {
         Box::pin(async move {
             must_be_acceptable(&options.accepted)?;
             let _delays_close = self.0.admission.enter().await?;

@@ -77,13 +77,14 @@ impl Cluster {
 
     /// Like [`start`](Self::start), but does `work` under the lock first. If that fails, no journal is
     /// written.
-    pub(crate) async fn start_after<F>(
+    pub(crate) async fn start_after<F, E>(
         &self,
         order: Start,
         work: impl FnOnce(Arc<HeldLock>) -> F,
-    ) -> Result<Operation, Error>
+    ) -> Result<Operation, E>
     where
-        F: Future<Output = Result<(), Error>>,
+        F: Future<Output = Result<(), E>>,
+        E: From<Error>,
     {
         if order.plan.is_empty() {
             validate_plan(&order.plan, None)?;
