@@ -1,7 +1,6 @@
 //! Error helpers, and the conversion of russh's errors into `PortError`.
 
-use std::error::Error;
-use std::{fmt, io};
+use std::io;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
@@ -48,53 +47,6 @@ pub(crate) fn local_file_kind(error: &io::Error) -> PortErrorKind {
         io::ErrorKind::NotFound => PortErrorKind::NotFound,
         io::ErrorKind::PermissionDenied => PortErrorKind::Denied,
         _ => PortErrorKind::Config,
-    }
-}
-
-/// The cause of an error, for cases in which its kind is not specific enough.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum SshFault {
-    /// No host of the ssh_config can be resolved: `ssh` cannot be run, hangs, or rejects the file.
-    SshConfig,
-    /// A key file is encrypted, and the passphrase is missing or wrong.
-    Passphrase,
-}
-
-impl SshFault {
-    /// Returns the fault of an error from this crate, searching its chain of causes.
-    pub fn of(error: &PortError) -> Option<Self> {
-        let mut next: Option<&(dyn Error + 'static)> = error.source();
-        while let Some(cause) = next {
-            if let Some(tagged) = cause.downcast_ref::<TaggedCause>() {
-                return Some(tagged.fault);
-            }
-            next = cause.source();
-        }
-        None
-    }
-
-    /// Tags `cause` with this fault, so that [`Self::of`] finds it. The message is unchanged.
-    pub(crate) fn caused_by(self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> TaggedCause {
-        TaggedCause { fault: self, cause: cause.into() }
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct TaggedCause {
-    fault: SshFault,
-    cause: Box<dyn Error + Send + Sync>,
-}
-
-impl fmt::Display for TaggedCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.cause.fmt(f)
-    }
-}
-
-impl Error for TaggedCause {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.cause.source()
     }
 }
 

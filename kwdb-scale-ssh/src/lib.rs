@@ -115,7 +115,7 @@ mod transport;
 
 pub use config::host_key_policy::HostKeyPolicy;
 pub use config::{AddressFamily, Agent, Answer, KeyFile, Login, Privilege, SshHost, SshLimits};
-pub use error::SshFault;
+pub use kwdb_scale_core::ports::SshFault;
 /// Wrapper for passwords and passphrases that prints as `[redacted]`.
 pub use kwdb_scale_core::secret::Secret;
 pub use ssh_config::SshConfig;

@@ -26,7 +26,7 @@ pub use crate::host_facts::{
 };
 pub use crate::observation::Means;
 pub use crate::topology::Gateway;
-pub use crate::util::port_error::{PortError, PortErrorKind, other_cluster_error};
+pub use crate::util::port_error::{PortError, PortErrorKind, SshFault, other_cluster_error};
 pub use async_trait::async_trait;
 pub use certificates::{CertificateControl, CertificateFacts, CertificateState, CertifyHost};
 pub use clock::Clock;

@@ -75,6 +75,23 @@ impl PortErrorKind {
     }
 }
 
+/// The cause of an error of SSH, for cases in which its kind is not specific enough.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum SshFault {
+    /// No host of the ssh_config can be resolved: `ssh` cannot be run, hangs, or rejects the file.
+    SshConfig,
+    /// A key file is encrypted, and the passphrase is missing or wrong.
+    Passphrase,
+}
+
+impl SshFault {
+    /// Returns the fault of an error, if it has one.
+    pub fn of(error: &PortError) -> Option<Self> {
+        error.ssh_fault
+    }
+}
+
 /// An error returned by a port, with a kind and a one-line message. [`Error::source`] returns the cause,
 /// which clones share.
 #[derive(Clone)]
@@ -85,6 +102,7 @@ pub struct PortError {
     way_around_store: Option<&'static str>,
     has_advanced: bool,
     is_refused_by_node: bool,
+    ssh_fault: Option<SshFault>,
 }
 
 impl PortError {
@@ -97,6 +115,7 @@ impl PortError {
             way_around_store: None,
             has_advanced: false,
             is_refused_by_node: false,
+            ssh_fault: None,
         }
     }
 
@@ -105,6 +124,12 @@ impl PortError {
     pub fn with_source(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.source = Some(Arc::from(source.into()));
         self
+    }
+
+    /// Sets the fault that [`SshFault::of`] returns.
+    #[must_use]
+    pub fn with_ssh_fault(self, fault: SshFault) -> Self {
+        Self { ssh_fault: Some(fault), ..self }
     }
 
     /// Marks this as an error of the journals or the lock of a [shared store](crate::ports::SharedStore), on whose

@@ -16,8 +16,9 @@ use russh::keys::ssh_key::{self, Signature};
 use russh::keys::{Certificate, HashAlg, PrivateKey, PublicKey};
 use tokio::sync::Mutex;
 
+use crate::SshFault;
 use crate::config::{KeyFile, KeySource};
-use crate::error::{SshFault, blocking, config_error, local_file_error};
+use crate::error::{blocking, config_error, local_file_error};
 use crate::local;
 
 /// Cache of a transport's decrypted keys. Decrypting is slow by design (a large fraction of a second), and
@@ -91,10 +92,12 @@ fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -
     match (&e, &file.passphrase) {
         (russh::keys::Error::KeyIsEncrypted, None) => {
             unusable(&format!("it is encrypted: {by_agent}give its passphrase"))
-                .with_source(SshFault::Passphrase.caused_by(e))
+                .with_ssh_fault(SshFault::Passphrase)
+                .with_source(e)
         }
         (_, Some(_)) => unusable("the passphrase is wrong, or it is not a private key: check both")
-            .with_source(SshFault::Passphrase.caused_by(e)),
+            .with_ssh_fault(SshFault::Passphrase)
+            .with_source(e),
         (_, None) if parse_public_key(text.expose()).is_some() => {
             unusable("it is a public key: name the private key, or add that to an agent (ssh-add)")
                 .with_source(e)

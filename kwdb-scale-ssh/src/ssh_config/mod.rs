@@ -12,9 +12,10 @@ use kwdb_scale_core::secret::command_without_secrets;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::SshFault;
 use crate::config::host_key_policy::HostKeyPolicy;
 use crate::config::{AddressFamily, Agent, KeyFile, Login, SshHost};
-use crate::error::{SshFault, blocking, config_error, local_file_kind};
+use crate::error::{blocking, config_error, local_file_kind};
 use crate::login::keys::{is_public_key_file, public_key};
 use paths::{expand, split_home, split_paths};
 
@@ -227,7 +228,7 @@ impl SshConfig {
         if self.run_ssh_g(&other).await?.status.success() {
             return Err(error);
         }
-        Err(error.with_source(SshFault::SshConfig.caused_by(reason.to_owned())))
+        Err(error.with_ssh_fault(SshFault::SshConfig))
     }
 
     /// Returns `true` if no default ssh_config exists, and the caller chose neither a file nor a program.
@@ -257,15 +258,14 @@ impl SshConfig {
 
         let shown = self.program.display();
         let output = timeout(DEADLINE, command.output()).await.map_err(|_| {
-            let text = format!("'{shown} -G' does not end");
-            PortError::new(PortErrorKind::Deadline, text.clone())
-                .with_source(SshFault::SshConfig.caused_by(text))
+            PortError::new(PortErrorKind::Deadline, format!("'{shown} -G' does not end"))
+                .with_ssh_fault(SshFault::SshConfig)
         })?;
         output.map_err(|e| {
             let what =
                 format!("'{shown}', which reads the ssh_config, cannot be run: install OpenSSH's client");
             let kind = local_file_kind(&e);
-            PortError::new(kind, what).with_source(SshFault::SshConfig.caused_by(e))
+            PortError::new(kind, what).with_ssh_fault(SshFault::SshConfig).with_source(e)
         })
     }
 }
