@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Retreats;
 use super::StreamGap;
-use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, SHORT_REPLICA, StopReason};
+use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason};
 use super::row_proof::RowProof;
 use crate::comparison::{CRASH_CHECK, Crash, GoodCounts};
 use crate::hook::Hook;
@@ -243,10 +243,7 @@ impl Ledger {
                 };
                 self.apply(&request)?;
             }
-            // This warning is stored as a setting, because older releases reject a new kind of record.
-            Record::SettingFound { name, stored: Some(warning) } if name == SHORT_REPLICA => {
-                self.note_short_replica(warning);
-            }
+            Record::RowsShort { warning } => self.note_short_replica(warning),
             Record::SettingFound { name, stored } => self.found = Some((name.clone(), stored.clone())),
             Record::SuspensionDue => self.suspension_due = true,
             Record::RowsEqual { batch } => self.counts.add(batch),

@@ -33,6 +33,7 @@ pub struct JournalRecord {
     /// Time of the record, on the executor's clock.
     pub at: Timestamp,
     /// The content.
+    #[serde(with = "crate::stored::record")]
     pub record: Record,
 }
 

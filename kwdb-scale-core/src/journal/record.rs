@@ -15,6 +15,7 @@ use crate::request::Certificates;
 use crate::topology::{Address, HostName, NodeId, RangeId, StartMode, StoreId};
 use crate::util::name::write_json_name;
 use crate::util::port_error::PortErrorKind;
+use crate::warning::Warning;
 
 /// An action that changes the cluster or a host. It is recorded before it is performed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -322,9 +323,6 @@ impl Stopped {
     }
 }
 
-/// The name of the [`Record::SettingFound`] that holds a warning about a short replica.
-pub(super) const SHORT_REPLICA: &str = "kwdb-scale:short-replica";
-
 /// One entry of the journal.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -443,9 +441,6 @@ pub enum Record {
     /// The operation is suspended at the next safe point, also if it is interrupted before that.
     SuspensionDue,
     /// The row of `system.settings` for the setting that the next action changes.
-    ///
-    /// Under the name `kwdb-scale:short-replica`, it holds one of the [warnings](super::Ledger::warnings)
-    /// instead.
     SettingFound {
         /// The name of the setting.
         name: String,
@@ -456,6 +451,11 @@ pub enum Record {
     RowsEqual {
         /// The ranges, with the facts that show how long their counts stay good.
         batch: EqualRanges,
+    },
+    /// A comparison has found that replicas of a node lack rows.
+    RowsShort {
+        /// The warning, which replaces any earlier one about that node.
+        warning: Warning,
     },
     /// A member went down while its rows were counted.
     CountCrashed {

@@ -1,24 +1,13 @@
 //! The warnings about short replicas that a journal keeps.
-//!
-//! Older releases call a journal with a new kind of record damaged. So each warning is a
-//! [`Record::SettingFound`] under a name that no setting can have, which they skip.
 
 use std::collections::BTreeSet;
 
-use super::record::SHORT_REPLICA;
 use super::{Ledger, Record};
 use crate::comparison::{CHECK, ShortReplica, describe_loss};
 use crate::plan::Step;
 use crate::request::{Redistribution, SHORT_REPLICAS_RISK};
 use crate::topology::{NodeId, format_node_ids};
 use crate::warning::{Warning, WarningKind};
-
-impl Record {
-    /// Returns `true` for the record of a short replica that a comparison has found.
-    pub fn reports_short_replica(&self) -> bool {
-        matches!(self, Self::SettingFound { name, .. } if name == SHORT_REPLICA)
-    }
-}
 
 impl Ledger {
     /// Returns the journal records for `short` replicas: a warning for each of their nodes.
@@ -33,9 +22,7 @@ impl Ledger {
             let loss = format!("a comparison has found that {}", describe_loss(&replicas));
             let warning =
                 if is_cure { warning_during_cure(&loss) } else { self.short_replica_warning(&loss) };
-            // The warning is stored as a setting, because older releases reject a new kind of record.
-            let stored = serde_json::to_string(&warning.with_node(node)).ok();
-            records.push(Record::SettingFound { name: SHORT_REPLICA.to_owned(), stored });
+            records.push(Record::RowsShort { warning: warning.with_node(node) });
         }
         records
     }
@@ -47,13 +34,10 @@ impl Ledger {
         short.all(|replica| self.plan.change.remove == [replica.node]) && self.are_joins_safe()
     }
 
-    /// Keeps a warning from its JSON in the journal, in place of any earlier one about the same node.
-    pub(super) fn note_short_replica(&mut self, stored: &str) {
-        if let Ok(warning) = serde_json::from_str::<Warning>(stored) {
-            self.short_replicas.retain(|earlier| earlier.node != warning.node);
-            self.short_replicas.push(warning);
-            self.is_balancing_held |= !self.ignores_short_replicas();
-        }
+    pub(super) fn note_short_replica(&mut self, warning: &Warning) {
+        self.short_replicas.retain(|earlier| earlier.node != warning.node);
+        self.short_replicas.push(warning.clone());
+        self.is_balancing_held |= !self.ignores_short_replicas();
     }
 
     /// Returns a warning for each node whose replicas were found to lack rows. If the journal has none,

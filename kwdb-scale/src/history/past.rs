@@ -314,7 +314,8 @@ fn is_halt(record: &Record) -> bool {
 fn is_stop_for_rows([previous, last]: &[JournalRecord; 2]) -> bool {
     let Record::Ended { end: End::Stopped(stopped) } = &last.record else { return false };
     let may_be_for_rows = matches!(stopped.reason, StopReason::GateClosed | StopReason::Suspended);
-    stopped.reason == StopReason::ShortReplica || (may_be_for_rows && previous.record.reports_short_replica())
+    let has_found_loss = matches!(previous.record, Record::RowsShort { .. });
+    stopped.reason == StopReason::ShortReplica || (may_be_for_rows && has_found_loss)
 }
 
 /// Returns the number of runs that have failed since the current step began. Short replicas are no failure of

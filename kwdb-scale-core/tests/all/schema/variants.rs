@@ -47,6 +47,13 @@ fn stored_goals() -> BTreeSet<String> {
     expected.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
+/// A journal stores `rows_short` in the place of a setting.
+fn stored_records() -> BTreeSet<String> {
+    let mut records = variants::<Record>();
+    assert!(records.remove("rows_short"));
+    records
+}
+
 #[track_caller]
 fn assert_schema_has_variants(of_type: BTreeSet<String>, name: &str, pointer: &str) {
     assert_eq!(of_type, schema_variants(name, pointer), "{name}{pointer}");
@@ -95,7 +102,7 @@ fn variants_of_types_and_schemas_agree() {
 
     assert_schema_has_variants(variants::<Act>(), "journal", "/$defs/act");
     assert_schema_has_variants(variants::<ActResult>(), "journal", "/$defs/act_result");
-    assert_schema_has_variants(variants::<Record>(), "journal", "/$defs/record");
+    assert_schema_has_variants(stored_records(), "journal", "/$defs/record");
     assert_schema_has_variants(variants::<End>(), "journal", "/$defs/end");
     assert_schema_has_variants(variants::<Progress>(), "event", "");
 
@@ -134,6 +141,6 @@ fn sample_values_cover_every_variant() {
     assert_eq!(variant_names(operations), stored_goals());
     assert_eq!(variant_names(json_values(&sample_acts())), variants::<Act>());
     assert_eq!(variant_names(json_values(&sample_ends())), variants::<End>());
-    assert_eq!(variant_names(json_values(&sample_records())), variants::<Record>());
+    assert_eq!(variant_names(json_values(&sample_records())), stored_records());
     assert_eq!(variant_names(json_values(&sample_events())), variants::<Progress>());
 }
