@@ -44,18 +44,9 @@ pub enum Query {
         /// Maximum number of rows.
         limit: u32,
     },
-    /// The lease holders of up to `limit` relational ranges with a replica on one of `stores`, lowest range
-    /// id first. Ranges with a learner (a copy in progress) are skipped.
-    /// `kwdb_internal.lease_holder(start_key)` sends one request for each selected range, whereas the view
-    /// `ranges` sends one for every range.
-    LeasesOn {
-        /// The stores whose ranges are listed.
-        stores: Vec<StoreId>,
-        /// Maximum number of rows.
-        limit: u32,
-    },
-    /// Like `LeasesOn`, for these ranges. A range has no row if it has a learner, holds time-series data, or
-    /// no longer exists.
+    /// The lease holders of these ranges. A range has no row if it has a learner (a copy in progress), holds
+    /// time-series data, or no longer exists. `kwdb_internal.lease_holder(start_key)` sends one request for each
+    /// selected range, whereas the view `ranges` sends one for every range.
     LeasesOf(Vec<RangeId>),
     /// Every zone configuration in `kwdb_internal.zones` with its target, and the ids in `system.zones` that
     /// the view omits. See [`ZoneRow::is_dropped`].
@@ -111,27 +102,19 @@ pub enum Query {
     /// The open SQL connections of every node that ever joined, from `kwdb_internal.kv_node_status`, and
     /// their limit.
     Connections,
-    /// The unexpired rows that each of these nodes has in a time-series range, from `get_range_count` (from
-    /// V3.0.1).
+    /// The unexpired rows of these time-series replicas, in the same order, from `get_range_count` (from V3.0.1).
     ///
     /// The query fails if a node is down or has no replica, and hangs if one is frozen. A learner counts 0.
-    /// Each count scans the meta ranges. **It can crash a node whose time-series files are torn.**
-    RowCounts {
-        /// The range.
-        range: RangeId,
-        /// The nodes of its replicas.
-        nodes: Vec<NodeId>,
-    },
+    /// Each count scans the meta ranges.
+    ///
+    /// **A count can crash a node whose time-series files are torn.** So a source must count one replica after
+    /// another, and stop at the first error. Otherwise a second node would crash too.
+    RowCounts(Vec<(RangeId, NodeId)>),
     /// The ids of the time-series tables whose rows expire, from `kwdb_internal.kwdb_retention`.
     Retentions,
     /// The columns and tags of every time-series table in this database, from `information_schema.columns`
     /// and `kwdb_internal.kwdb_attributes`. Those of a table are in their order, so its timestamp is first.
     Columns(String),
-    /// Like [`RowCounts`](Self::RowCounts), for replicas of several ranges. The rows are in the same order.
-    ///
-    /// **A source must count one replica after another, and stop at the first error.** Otherwise a second node
-    /// with torn files would crash too.
-    RowCountsOf(Vec<(RangeId, NodeId)>),
     /// The ranges whose replicas or bounds have changed, from `system.rangelog`, and how far back that log
     /// reaches. Unlike the descriptors, it shows a replica that has left a store and returned.
     RangeLog {
@@ -181,7 +164,7 @@ pub enum Rows {
     Ranges(Vec<RangeRow>),
     /// Answer to [`Query::ReplicaCounts`].
     ReplicaCounts(Vec<ReplicaCountRow>),
-    /// Answer to [`Query::LeasesOn`], [`Query::LeasesOf`] and [`Query::Touch`].
+    /// Answer to [`Query::LeasesOf`] and [`Query::Touch`].
     Leases(Vec<LeaseRow>),
     /// Answer to [`Query::Zones`].
     Zones(Vec<ZoneRow>),
@@ -205,7 +188,7 @@ pub enum Rows {
     Blocks(Vec<BlocksRow>),
     /// Answer to [`Query::Connections`].
     Connections(Vec<ConnectionsRow>),
-    /// Answer to [`Query::RowCounts`] and [`Query::RowCountsOf`].
+    /// Answer to [`Query::RowCounts`].
     RowCounts(Vec<RowCountRow>),
     /// Answer to [`Query::Retentions`].
     Retentions(Vec<u64>),
@@ -439,7 +422,7 @@ impl ZoneRow {
     }
 }
 
-/// See [`Query::LeasesOn`] and [`Query::LeasesOf`].
+/// See [`Query::LeasesOf`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LeaseRow {
     /// The range.

@@ -112,7 +112,6 @@ pub fn name(query: &Query) -> &'static str {
         Query::Ranges => "ranges",
         Query::ReplicaCounts(_) => "replica counts",
         Query::RangesOn { .. } => "ranges on stores",
-        Query::LeasesOn { .. } => "leases of ranges on stores",
         Query::LeasesOf(_) => "leases of ranges",
         Query::Zones => "zones",
         Query::Jobs => "jobs",
@@ -130,7 +129,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Columns(_) => "columns",
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
-        Query::RowCounts { .. } | Query::RowCountsOf(_) => "rows of replicas",
+        Query::RowCounts(_) => "rows of replicas",
     }
 }
 
@@ -206,9 +205,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Connections => &["server_time", "present", "node_id", "open_connections", "max_connections"],
         Query::Statements => &["server_time", "present", "node_id", "runs_export", "runs_vacuum"],
         Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
-        Query::RowCounts { .. } | Query::RowCountsOf(_) => {
-            &["server_time", "present", "node_id", "row_count"]
-        }
+        Query::RowCounts(_) => &["server_time", "present", "node_id", "row_count"],
         Query::Retentions => &["server_time", "present", "table_id"],
         Query::Columns(_) => &[
             "server_time",
@@ -226,9 +223,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         }
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
-        Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
-            &["server_time", "present", "range_id", "lease_store"]
-        }
+        Query::LeasesOf(_) | Query::Touch { .. } => &["server_time", "present", "range_id", "lease_store"],
         Query::Zones => &[
             "server_time",
             "is_admin",
@@ -293,7 +288,6 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         }
         Query::ReplicaCounts(stores) => (select_replica_counts(stores), "r.store_id"),
         Query::RangesOn { stores, limit } => (select_ranges_on(stores, *limit), "r.range_id"),
-        Query::LeasesOn { stores, limit } => (select_leases_on(stores, *limit), "r.range_id"),
         Query::LeasesOf(ranges) => (select_leases_of(ranges), "r.range_id"),
         Query::Moves { stores, ranges, limit } => (select_moves(stores, ranges, *limit), "r.range_id"),
         Query::Touch { stores, ranges, limit } => (select_touch(stores, ranges, *limit), "r.range_id"),
@@ -305,8 +299,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Columns(database) => (select_columns(database), "r.table_id, r.ordinal_position"),
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
         Query::Blocks(database) => (select_blocks(database), "r.node_id"),
-        Query::RowCounts { range, nodes } => (select_row_counts(*range, nodes), "r.node_id"),
-        Query::RowCountsOf(replicas) => (select_row_counts_of(replicas), "r.place"),
+        Query::RowCounts(replicas) => (select_row_counts(replicas), "r.place"),
         Query::Zones => (SELECT_ZONES.to_owned(), "r.zone_id, r.subzone_id"),
         Query::Jobs => (SELECT_JOBS.to_owned(), "r.job_id"),
         Query::Settings(names) => (select_settings("kwdb_internal.cluster_settings", names), "r.variable"),
@@ -426,19 +419,6 @@ fn select_ranges_on(stores: &[StoreId], limit: u32) -> String {
     )
 }
 
-/// Selects the leaseholders of up to `limit` ranges that have a replica on one of `stores`. `QUEUEABLE`
-/// leaves out time-series ranges, and ranges that are being copied.
-fn select_leases_on(stores: &[StoreId], limit: u32) -> String {
-    let stores = format_id_array(stores.iter().map(|store| store.0));
-    format!(
-        "SELECT true AS present, range_id, kwdb_internal.lease_holder(start_key) AS lease_store \
-         FROM (SELECT range_id, start_key \
-         FROM kwdb_internal.ranges_no_leases \
-         WHERE array_cat(replicas, learner_replicas) && {stores} AND {QUEUEABLE} \
-         ORDER BY range_id LIMIT {limit})"
-    )
-}
-
 /// Selects the lease holder's store for each of `ranges`. `QUEUEABLE` omits time-series ranges and those with
 /// a learner.
 fn select_leases_of(ranges: &[RangeId]) -> String {
@@ -510,15 +490,7 @@ fn select_columns(database: &str) -> String {
     )
 }
 
-fn select_row_counts(RangeId(range): RangeId, nodes: &[NodeId]) -> String {
-    let nodes = format_id_array(nodes.iter().map(|node| node.0));
-    format!(
-        "SELECT true AS present, node_id, get_range_count({range}, node_id) AS row_count \
-         FROM (SELECT unnest({nodes}) AS node_id)"
-    )
-}
-
-fn select_row_counts_of(replicas: &[(RangeId, NodeId)]) -> String {
+fn select_row_counts(replicas: &[(RangeId, NodeId)]) -> String {
     let ranges = format_id_array(replicas.iter().map(|(range, _)| range.0));
     let nodes = format_id_array(replicas.iter().map(|(_, node)| node.0));
     format!(
@@ -579,7 +551,7 @@ pub fn query_of(text: &str) -> Option<Query> {
 }
 
 /// Returns the queries from which the SQL `text` may have been built, with the ids, names and limit that
-/// occur in it. For example, a list of ids and a `LIMIT` suggest both `RangesOn` and `LeasesOn`. The caller
+/// occur in it. For example, a list of ids and a `LIMIT` suggest both `Moves` and `Touch`. The caller
 /// keeps only the query whose SQL equals `text`.
 fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
     let mut candidates = Vec::new();
@@ -592,7 +564,6 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         && let Some(stores) = parse_id_array(text, StoreId)
     {
         candidates.push(Query::RangesOn { stores: stores.clone(), limit });
-        candidates.push(Query::LeasesOn { stores: stores.clone(), limit });
         if let Some((_, rest)) = text.split_once("range_id = ANY")
             && let Some(ranges) = parse_id_array(rest, RangeId)
         {
@@ -610,18 +581,10 @@ fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
         candidates.extend(parse_literals(list).map(Query::StoredSettings));
     }
 
-    if let Some((_, rest)) = text.split_once("get_range_count(")
-        && let Some((range, _)) = rest.split_once(',')
-        && let Ok(range) = range.parse()
-        && let Some(nodes) = parse_id_array(rest, NodeId)
-    {
-        candidates.push(Query::RowCounts { range: RangeId(range), nodes });
-    }
-
     if let Some((ranges, nodes)) = text.split_once("), unnest(")
         && let Some((ranges, nodes)) = parse_id_array(ranges, RangeId).zip(parse_id_array(nodes, NodeId))
     {
-        candidates.push(Query::RowCountsOf(ranges.into_iter().zip(nodes).collect()));
+        candidates.push(Query::RowCounts(ranges.into_iter().zip(nodes).collect()));
     }
 
     if let Some((_, rest)) = text.split_once("WHERE timestamp >= ")
@@ -671,9 +634,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Stores => Rows::Stores(table.parse_rows(row::parse_store)?),
         Query::Ranges | Query::RangesOn { .. } => Rows::Ranges(table.parse_rows(row::parse_range)?),
         Query::ReplicaCounts(_) => Rows::ReplicaCounts(table.parse_rows(row::parse_replica_count)?),
-        Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
-            Rows::Leases(table.parse_rows(row::parse_lease)?)
-        }
+        Query::LeasesOf(_) | Query::Touch { .. } => Rows::Leases(table.parse_rows(row::parse_lease)?),
         Query::Zones => Rows::Zones(table.parse_rows(row::parse_zone)?),
         Query::Jobs => Rows::Jobs(table.parse_rows(row::parse_job)?),
         Query::Settings(_) | Query::StoredSettings(_) => {
@@ -684,9 +645,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Moves { .. } => Rows::Moves(table.parse_rows(row::parse_move)?),
         Query::Sizes => Rows::Sizes(table.parse_rows(row::parse_size)?),
         Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),
-        Query::RowCounts { .. } | Query::RowCountsOf(_) => {
-            Rows::RowCounts(table.parse_rows(row::parse_row_count)?)
-        }
+        Query::RowCounts(_) => Rows::RowCounts(table.parse_rows(row::parse_row_count)?),
         Query::Retentions => Rows::Retentions(table.parse_rows(|cells| cells.required_number("table_id"))?),
         Query::Columns(_) => Rows::Columns(table.parse_rows(row::parse_column)?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
@@ -748,7 +707,7 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::ReplicaCounts(_), Rows::ReplicaCounts(rows)) => {
             rows.iter().map(|r| vec![Some(r.store_id.0.to_string()), Some(r.replicas.to_string())]).collect()
         }
-        (Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. }, Rows::Leases(rows)) => {
+        (Query::LeasesOf(_) | Query::Touch { .. }, Rows::Leases(rows)) => {
             rows.iter().map(row::lease_cells).collect()
         }
         (Query::Zones, Rows::Zones(rows)) => rows.iter().map(row::zone_cells).collect(),
@@ -763,9 +722,7 @@ fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
         (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
-        (Query::RowCounts { .. } | Query::RowCountsOf(_), Rows::RowCounts(rows)) => {
-            rows.iter().map(row::row_count_cells).collect()
-        }
+        (Query::RowCounts(_), Rows::RowCounts(rows)) => rows.iter().map(row::row_count_cells).collect(),
         (Query::Columns(_), Rows::Columns(rows)) => rows.iter().map(row::column_cells).collect(),
         (Query::Retentions, Rows::Retentions(ids)) => {
             ids.iter().map(|id| vec![Some(id.to_string())]).collect()

@@ -166,10 +166,8 @@ fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
             .prop_map(|(stores, r, limit)| (Query::RangesOn { stores, limit }, Rows::Ranges(r))),
         (stores(), vec(count, 0..4))
             .prop_map(|(stores, r)| (Query::ReplicaCounts(stores), Rows::ReplicaCounts(r))),
-        (vec(any::<u64>().prop_map(RangeId), 0..4), vec(lease.clone(), 0..4))
+        (vec(any::<u64>().prop_map(RangeId), 0..4), vec(lease, 0..4))
             .prop_map(|(ranges, r)| (Query::LeasesOf(ranges), Rows::Leases(r))),
-        (stores(), vec(lease, 0..4), any::<u32>())
-            .prop_map(|(stores, r, limit)| (Query::LeasesOn { stores, limit }, Rows::Leases(r))),
         vec(zone_row(), 0..4).prop_map(|r| (Query::Zones, Rows::Zones(r))),
         vec(job_row(), 0..4).prop_map(|r| (Query::Jobs, Rows::Jobs(r))),
         (vec("[a-z_.']{0,9}", 0..4), vec(setting, 0..4))
@@ -227,7 +225,6 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::ReplicaCounts(vec![StoreId(4), StoreId(5)]),
         Query::ReplicaCounts(vec![]),
         Query::RangesOn { stores: vec![StoreId(4), StoreId(5)], limit: 20 },
-        Query::LeasesOn { stores: vec![StoreId(4), StoreId(5)], limit: 20 },
         Query::LeasesOf(vec![RangeId(7), RangeId(8)]),
         Query::Zones,
         Query::Jobs,
@@ -239,14 +236,13 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::Statements,
         Query::Connections,
         Query::Retentions,
-        Query::RowCountsOf(vec![(RangeId(7), NodeId(1)), (RangeId(8), NodeId(3))]),
+        Query::RowCounts(vec![(RangeId(7), NodeId(1)), (RangeId(8), NodeId(3))]),
         Query::Columns("it's \"d\"".into()),
         Query::StoredSettings(vec!["kv.snapshot_recovery.max_rate".into()]),
         Query::Moves { stores: vec![StoreId(4)], ranges: vec![RangeId(7), RangeId(9)], limit: 20 },
         Query::Moves { stores: Vec::new(), ranges: Vec::new(), limit: 1 },
         Query::Blocks("d".into()),
         Query::Touch { stores: vec![StoreId(4)], ranges: vec![RangeId(7)], limit: 20 },
-        Query::RowCounts { range: RangeId(7), nodes: vec![NodeId(1), NodeId(3)] },
         Query::RangeLog { since: "2027-01-05T10:00:00.1234567Z".parse().unwrap() },
     ]
     .iter()

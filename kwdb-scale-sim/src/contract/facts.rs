@@ -94,10 +94,8 @@ fn queries_to_check(stores: Vec<StoreId>) -> Vec<Query> {
         Query::Ranges,
         Query::ReplicaCounts(stores.clone()),
         Query::ReplicaCounts(Vec::new()),
-        Query::RangesOn { stores: stores.clone(), limit: 3 },
+        Query::RangesOn { stores, limit: 3 },
         Query::RangesOn { stores: Vec::new(), limit: 3 },
-        Query::LeasesOn { stores, limit: 3 },
-        Query::LeasesOn { stores: Vec::new(), limit: 3 },
         Query::LeasesOf(vec![RangeId(1), UNKNOWN_RANGE]),
         Query::LeasesOf(Vec::new()),
         Query::Zones,
@@ -117,7 +115,6 @@ fn answer_fits_the_query(query: &Query, answer: &Answer, gateway: &Address) {
         (Query::Stores, Rows::Stores(rows)) => !rows.is_empty(),
         (Query::Ranges, Rows::Ranges(rows)) => !rows.is_empty(),
         (Query::RangesOn { stores, .. }, Rows::Ranges(rows)) => rows.is_empty() == stores.is_empty(),
-        (Query::LeasesOn { stores, .. }, Rows::Leases(rows)) => rows.is_empty() == stores.is_empty(),
         (Query::LeasesOf(ranges), Rows::Leases(rows)) => rows.is_empty() == ranges.is_empty(),
         (Query::ReplicaCounts(stores), Rows::ReplicaCounts(rows)) => rows.len() == stores.len(),
         (Query::Zones, Rows::Zones(rows)) => !rows.is_empty(),
@@ -185,7 +182,6 @@ struct RangeAnswers {
     all_on_first_store: Rows,
     two_on_first_store: Rows,
     on_unknown_store: Rows,
-    two_leases_on_first_store: Rows,
     leases_of_first_two_ranges: Rows,
 }
 
@@ -203,7 +199,6 @@ async fn range_queries_agree(fixture: &FactsFixture<'_>, gateway: &Address) {
     each_range_has_one_row_and_a_replica(&answers.ranges);
     replica_counts_match_the_ranges(&answers, &stores);
     ranges_on_a_store_come_lowest_id_first(&answers, stores[0]);
-    leases_on_a_store_are_held_by_replicas(&answers, stores[0]);
     leases_are_listed_for_named_ranges_that_exist(&answers);
 }
 
@@ -223,9 +218,8 @@ async fn ask_about_ranges(
         ranges: before,
         replica_counts: ask(Query::ReplicaCounts(stores.to_vec())).await,
         all_on_first_store: ask(Query::RangesOn { stores: first_store.clone(), limit: 1_000_000 }).await,
-        two_on_first_store: ask(Query::RangesOn { stores: first_store.clone(), limit: 2 }).await,
+        two_on_first_store: ask(Query::RangesOn { stores: first_store, limit: 2 }).await,
         on_unknown_store: ask(Query::RangesOn { stores: vec![UNKNOWN_STORE], limit: 2 }).await,
-        two_leases_on_first_store: ask(Query::LeasesOn { stores: first_store, limit: 2 }).await,
         leases_of_first_two_ranges: ask(Query::LeasesOf(first_two_ranges)).await,
     };
 
@@ -274,27 +268,6 @@ fn ranges_on_a_store_come_lowest_id_first(answers: &RangeAnswers, store: StoreId
         Rows::Ranges(Vec::new()),
         "no range is on a store that is not there"
     );
-}
-
-/// Checks the answer to `Query::LeasesOn` for `store` with a limit of two. It must list the first two ranges,
-/// and each known leaseholder must have a replica of its range.
-fn leases_on_a_store_are_held_by_replicas(answers: &RangeAnswers, store: StoreId) {
-    let Rows::Leases(leases) = &answers.two_leases_on_first_store else { panic!("leases") };
-
-    // The lease queries skip ranges that have a learner, since those are already being copied.
-    let mut expected = ranges_on(&answers.ranges, store);
-    expected.retain(|range| range.learners.is_empty());
-    expected.truncate(2);
-
-    assert_eq!(leases.len(), expected.len(), "{leases:?} of {expected:?}");
-    for range in &expected {
-        let lease = leases.iter().find(|lease| lease.range_id == range.range_id);
-        let Some(lease) = lease else { panic!("{leases:?} of {expected:?}") };
-        assert!(
-            lease.lease_store.is_none_or(|holder| is_on_store(range, holder)),
-            "{leases:?} of {expected:?}"
-        );
-    }
 }
 
 /// Checks the leases of the first two ranges and of an unknown one. Lease queries skip a range with a

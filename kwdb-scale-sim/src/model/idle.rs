@@ -42,9 +42,7 @@ impl Cluster {
     /// Applies what a query does besides answering: it wakes the leaderless ranges that it contacts, and a
     /// count of rows crashes a node with damaged files.
     pub(crate) fn apply_side_effects_of(&mut self, query: &Query) {
-        if let Query::RowCounts { nodes, .. } = query {
-            self.crash_first_damaged_node(nodes);
-        } else if let Query::RowCountsOf(replicas) = query {
+        if let Query::RowCounts(replicas) = query {
             self.crash_first_damaged_node(&Vec::from_iter(replicas.iter().map(|(_, node)| *node)));
         }
 

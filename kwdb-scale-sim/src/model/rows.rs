@@ -44,7 +44,7 @@ impl Cluster {
             Query::Ranges => Rows::Ranges(self.ranges.iter().map(|range| self.range_row(range)).collect()),
             Query::ReplicaCounts(stores) => self.replica_count_rows(stores),
             Query::RangesOn { stores, limit } => self.range_rows_on(stores, *limit),
-            Query::LeasesOn { .. } | Query::LeasesOf(_) | Query::Touch { .. } => {
+            Query::LeasesOf(_) | Query::Touch { .. } => {
                 Rows::Leases(contacted.into_iter().map(lease_row).collect())
             }
             Query::Moves { .. } => {
@@ -64,8 +64,7 @@ impl Cluster {
             Query::Settings(names) => self.setting_rows(names),
             Query::StartFlags => self.start_flag_rows(),
             Query::Blocks(database) => Rows::Blocks(self.blocks_rows(database)?),
-            Query::RowCounts { range, nodes } => Rows::RowCounts(self.row_counts(*range, nodes)?),
-            Query::RowCountsOf(replicas) => {
+            Query::RowCounts(replicas) => {
                 let counts = replicas.iter().map(|(range, node)| self.row_counts(*range, &[*node]));
                 Rows::RowCounts(counts.collect::<Result<Vec<_>, _>>()?.concat())
             }
@@ -97,15 +96,11 @@ impl Cluster {
 
     /// Returns the ranges whose lease holders a query asks for.
     pub(crate) fn contacted_ranges(&self, query: &Query) -> Vec<&Range> {
-        // The two lease queries leave out time-series ranges, and ranges that are being copied.
-        let queueable = self.ranges.iter().filter(|range| range.may_be_queued());
         match query {
-            Query::LeasesOn { stores, limit } => {
-                let on_stores =
-                    queueable.filter(|range| stores.iter().any(|store| range.voters.contains(store)));
-                on_stores.take(*limit as usize).collect()
+            Query::LeasesOf(named) => {
+                let queueable = self.ranges.iter().filter(|range| range.may_be_queued());
+                queueable.filter(|range| named.contains(&RangeId(range.id))).collect()
             }
-            Query::LeasesOf(named) => queueable.filter(|range| named.contains(&RangeId(range.id))).collect(),
             Query::Moves { stores, ranges, limit } | Query::Touch { stores, ranges, limit } => {
                 self.select_moves(stores, ranges, *limit)
             }

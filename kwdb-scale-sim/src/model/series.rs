@@ -49,12 +49,9 @@ impl Cluster {
 
     /// Returns the time that a query spends on counting rows. It counts one replica after another.
     pub(crate) fn time_to_count(&self, query: &Query) -> Duration {
-        let ranges = match query {
-            Query::RowCounts { range, nodes } => vec![*range; nodes.len()],
-            Query::RowCountsOf(replicas) => replicas.iter().map(|(range, _)| *range).collect(),
-            _ => Vec::new(),
-        };
-        let tables = ranges.into_iter().filter_map(|id| self.tables.get(self.range_by_id(id)?.table?));
+        let Query::RowCounts(replicas) = query else { return Duration::ZERO };
+        let tables =
+            replicas.iter().filter_map(|(range, _)| self.tables.get(self.range_by_id(*range)?.table?));
         Duration::from_nanos(tables.map(|table| table.count_time).sum())
     }
 

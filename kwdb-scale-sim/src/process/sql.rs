@@ -367,7 +367,6 @@ fn admin_table(query: &Query) -> Option<&'static str> {
         Query::Stores | Query::Sizes => Some("kv_store_status"),
         Query::Ranges
         | Query::RangesOn { .. }
-        | Query::LeasesOn { .. }
         | Query::Moves { .. }
         | Query::LeasesOf(_)
         | Query::ReplicaCounts(_) => Some("ranges_no_leases"),

@@ -140,7 +140,7 @@ impl<'a> Counter<'a> {
         nodes: &[NodeId],
         limit: &mut TimeLimit<'_>,
     ) -> Result<Counts, Skip> {
-        let query = Query::RowCounts { range, nodes: nodes.to_vec() };
+        let query = Query::RowCounts(nodes.iter().map(|node| (range, *node)).collect());
         let rows = self.fetch_counts(&query, nodes, 1, limit).await;
         let counts = rows.and_then(|rows| {
             let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
@@ -202,7 +202,7 @@ impl<'a> Counter<'a> {
             return;
         }
 
-        match self.fetch_counts(&Query::RowCountsOf(replicas.clone()), &nodes, ranges.len(), limit).await {
+        match self.fetch_counts(&Query::RowCounts(replicas.clone()), &nodes, ranges.len(), limit).await {
             Ok(rows) => self.batches.keep(replicas, rows),
             Err(Failure::Unsupported) => self.batches.note_unsupported(),
             Err(_) => {}

@@ -230,7 +230,11 @@ fn removal_at_kwdbs_own_pace_matches_measurements() {
 /// The ranges of leaving stores, each with the node that holds its lease.
 fn ranges_to_enqueue(cluster: &Cluster, stores: &[StoreId]) -> Vec<(u64, NodeId)> {
     let answer =
-        cluster.rows(&address(1), &Query::LeasesOn { stores: stores.to_vec(), limit: 10_000 }).unwrap();
+        cluster.rows(&address(1), &Query::RangesOn { stores: stores.to_vec(), limit: 10_000 }).unwrap();
+    let Rows::Ranges(ranges) = answer.rows else { panic!("{answer:?}") };
+    let ranges = ranges.iter().map(|range| range.range_id).collect();
+
+    let answer = cluster.rows(&address(1), &Query::LeasesOf(ranges)).unwrap();
     let Rows::Leases(leases) = answer.rows else { panic!("{answer:?}") };
     let answer = cluster.rows(&address(1), &Query::Stores).unwrap();
     let Rows::Stores(owners) = answer.rows else { panic!("{answer:?}") };

@@ -51,8 +51,8 @@ impl FactSource for RowCounter {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        if let Query::RowCounts { nodes, .. } = query {
-            self.counts.lock().unwrap().push(nodes.clone());
+        if let Query::RowCounts(replicas) = query {
+            self.counts.lock().unwrap().push(replicas.iter().map(|(_, node)| *node).collect());
 
             let counting = *self.counting.lock().unwrap();
             match counting {

@@ -311,7 +311,7 @@ impl World {
             ),
             Query::Abandoned => Rows::Abandoned(Vec::new()),
             Query::Connections => Rows::Connections(Vec::new()),
-            Query::RowCounts { .. } => Rows::RowCounts(Vec::new()),
+            Query::RowCounts(_) => Rows::RowCounts(Vec::new()),
             Query::Sizes => Rows::Sizes(Vec::new()),
             Query::LeasesOf(ranges) => Rows::Leases(
                 self.ranges
