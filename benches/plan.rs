@@ -53,8 +53,18 @@ fn request(nodes: u32) -> (Request, BTreeMap<HostName, Fact<HostFacts>>) {
     (Request { operation, inventory, options: Options::default() }, hosts)
 }
 
+/// Returns the details of a cluster without streams and clients.
+fn quiet_details() -> Details {
+    let mut details = Details::default();
+    details.queried.start_flags = Fact::Known(Vec::new());
+    details.queried.streams = Fact::Known(Vec::new());
+    details.queried.connections = Fact::Known(Vec::new());
+    details
+}
+
 fn planning(c: &mut Criterion) {
     let policy = Policy::default();
+    let details = quiet_details();
     for (nodes, ranges) in SIZES {
         let mut group = c.benchmark_group(format!("{nodes} nodes {ranges} ranges"));
         if ranges > 100_000 {
@@ -67,14 +77,14 @@ fn planning(c: &mut Criterion) {
         });
         let observation = Observation::build(&address(1), &replies, hosts.clone());
         group.bench_function("assess", |b| {
-            b.iter(|| assess_with(black_box(&observation), &Details::default(), &request, &policy))
+            b.iter(|| assess_with(black_box(&observation), &details, &request, &policy))
         });
         assert!(
-            plan_with(&observation, &Details::default(), &request, &policy).is_ok(),
+            plan_with(&observation, &details, &request, &policy).is_ok(),
             "the cluster is healthy, so there is a plan"
         );
         group.bench_function("plan", |b| {
-            b.iter(|| plan_with(black_box(&observation), &Details::default(), &request, &policy))
+            b.iter(|| plan_with(black_box(&observation), &details, &request, &policy))
         });
         group.finish();
     }
@@ -82,6 +92,7 @@ fn planning(c: &mut Criterion) {
 
 fn zones(c: &mut Criterion) {
     let (nodes, ranges, policy) = (1_000, 1_000_000, Policy::default());
+    let details = quiet_details();
     let mut group = c.benchmark_group("random placement");
     group.sample_size(10);
     for (name, has_zones) in [("no zones", false), ("three zones", true)] {
@@ -91,7 +102,7 @@ fn zones(c: &mut Criterion) {
         let observation = Observation::build(&address(1), &replies, hosts);
         drop(replies);
         let run = || {
-            plan_with(black_box(&observation), &Details::default(), &request, &policy)
+            plan_with(black_box(&observation), &details, &request, &policy)
                 .map(|plan| forecast(&observation, &plan, None))
         };
         assert!(run().is_ok(), "the cluster is healthy, so there is a plan");
@@ -103,6 +114,7 @@ fn zones(c: &mut Criterion) {
 /// The time should grow no faster than the number of rounds.
 fn rounds(c: &mut Criterion) {
     let (nodes, ranges, policy) = (100, 10_000, Policy::default());
+    let details = quiet_details();
     let mut replies = replies(nodes, ranges);
     place_randomly(&mut replies, nodes, true);
 
@@ -118,7 +130,7 @@ fn rounds(c: &mut Criterion) {
         request.operation = Goal::ReplaceOneByOne { nodes: leaving, hosts: new };
 
         let observation = Observation::build(&address(1), &replies, hosts);
-        let run = || plan_with(black_box(&observation), &Details::default(), &request, &policy);
+        let run = || plan_with(black_box(&observation), &details, &request, &policy);
         assert_eq!(run().err(), None, "the cluster is healthy, so there is a plan");
         group.bench_function(BenchmarkId::from_parameter(rounds), |b| b.iter(run));
     }

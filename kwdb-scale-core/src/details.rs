@@ -22,57 +22,69 @@ pub const MISSING_ID_CHECK: &str = "id-missing";
 
 const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
-/// Facts about a cluster that [`Observation`] has no fields for.
+const NO_REPLY: &str = "the source of facts has not answered that query";
+
+/// Facts about a cluster that [`Observation`] has no fields for, with one part for each source.
 ///
-/// [`observe_details`](crate::observe::observe_details) reads them, and [`plan_with`](crate::plan::plan_with)
-/// checks them. A field is `None` if the [`FactSource`](crate::ports::FactSource) does not support its query,
-/// which causes a warning. An unknown fact causes a refusal.
+/// [`observe_details`](crate::observe::observe_details) reads those that the cluster reports, and the caller adds the
+/// others. [`plan_with`](crate::plan::plan_with) checks them, and an unknown fact causes a refusal.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Details {
+    /// The answers of the cluster.
+    pub queried: QueriedFacts,
+    /// The facts from the caller's journals, which the cluster does not record.
+    pub journals: JournalFacts,
+    /// The caller's configuration, which checks compare with the cluster.
+    pub configuration: Configuration,
+    /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the error.
+    pub stop_errors: BTreeMap<NodeId, (PortErrorKind, String)>,
+    /// The comparison of the rows of time-series replicas, which can take many seconds. An operation makes its own
+    /// before it changes anything.
+    pub rows: Option<Comparison>,
+    /// The transient errors behind unknown facts, here and in the observation. A refusal for such a fact
+    /// [may pass](crate::assess::Finding::may_pass).
+    pub transient_errors: BTreeSet<String>,
+}
+
+/// The [`Details`] that SQL shows. By default, all are unknown.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct QueriedFacts {
     /// The start flags of every node that ever joined.
-    pub start_flags: Option<Fact<Vec<StartFlagsRow>>>,
+    pub start_flags: Fact<Vec<StartFlagsRow>>,
     /// Every stream.
-    pub streams: Option<Fact<Vec<StreamRow>>>,
+    pub streams: Fact<Vec<StreamRow>>,
     /// The uncompressed size of every store.
-    pub sizes: Option<Fact<Vec<SizeRow>>>,
+    pub sizes: Fact<Vec<SizeRow>>,
     /// The open SQL connections of every node.
-    pub connections: Option<Fact<Vec<ConnectionsRow>>>,
-    /// Nodes that an operation emptied and then stopped: the
-    /// [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's journals. The cluster does not
-    /// record this, so `observe_details` leaves it empty.
+    pub connections: Fact<Vec<ConnectionsRow>>,
+}
+
+/// The [`Details`] that only the journals show.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct JournalFacts {
+    /// The nodes that an operation has [emptied and then stopped](crate::journal::Ledger::ended_there).
     pub stopped: BTreeSet<NodeId>,
-    /// Nodes that the caller's journals have removed as gone. They are needed only if such a node runs again.
+    /// The nodes that were removed as gone. They are needed only if such a node runs again.
     pub gone: BTreeSet<NodeId>,
-    /// The addresses at which another cluster has last had a node, by the caller's journals.
+    /// The addresses at which another cluster has last had a node.
     pub taken: BTreeMap<Address, ClusterId>,
-    /// The removed nodes whose removal has found short replicas, by the caller's journals.
+    /// The removed nodes whose removal has found short replicas.
     pub fuller_copies: BTreeSet<NodeId>,
     /// The nodes that were removed after their death, without a comparison of all ranges.
     pub uncompared: BTreeSet<NodeId>,
     /// The addresses of the hosts that an unfinished operation still needs, each with a sentence that says so.
     pub needed: BTreeMap<Address, String>,
     /// The error that has kept the caller from reading the journals for the four fields above.
-    pub journals_error: Option<String>,
-    /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.
-    /// `observe_details` leaves it empty.
+    pub error: Option<String>,
+    /// The id of the unfinished operation that has switched balancing off.
     pub paused_by: Option<String>,
-    /// The id of the operation that keeps time-series balancing off until the rows are proven, by the caller's
-    /// journals.
+    /// The id of the operation that keeps time-series balancing off until the rows are proven.
     pub balancing_held_by: Option<String>,
     /// The members that a count of an earlier operation has crashed, and that keep this plan from counting.
     pub earlier_crashes: Vec<Crash>,
-    /// The caller's configuration, which checks compare with the cluster. `observe_details` leaves it empty.
-    pub configuration: Configuration,
-    /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the
-    /// error. `observe_details` leaves it empty.
-    pub stop_errors: BTreeMap<NodeId, (PortErrorKind, String)>,
-    /// The comparison of the rows of time-series replicas. It can take many seconds, so `observe_details`
-    /// leaves it out. An operation makes its own before it changes anything.
-    pub rows: Option<Comparison>,
-    /// The transient errors behind unknown facts, here and in the observation. A refusal for such a fact
-    /// [may pass](crate::assess::Finding::may_pass).
-    pub transient_errors: BTreeSet<String>,
 }
 
 /// The parts of a configuration that an [`Inventory`](crate::request::Inventory) has no fields for.
@@ -129,12 +141,31 @@ pub struct ConfiguredHost {
 }
 
 impl Details {
-    pub(crate) const QUERIES: [Query; 4] =
-        [Query::StartFlags, Query::Streams, Query::Sizes, Query::Connections];
-
     pub(crate) fn is_transient(&self, why_unknown: &str) -> bool {
         self.transient_errors.iter().any(|error| why_unknown.contains(error))
     }
+}
+
+impl From<QueriedFacts> for Details {
+    fn from(queried: QueriedFacts) -> Self {
+        Self { queried, ..Self::default() }
+    }
+}
+
+impl Default for QueriedFacts {
+    fn default() -> Self {
+        Self {
+            start_flags: Fact::unknown(NO_REPLY),
+            streams: Fact::unknown(NO_REPLY),
+            sizes: Fact::unknown(NO_REPLY),
+            connections: Fact::unknown(NO_REPLY),
+        }
+    }
+}
+
+impl QueriedFacts {
+    pub(crate) const QUERIES: [Query; 4] =
+        [Query::StartFlags, Query::Streams, Query::Sizes, Query::Connections];
 
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
         let replies: Vec<&Reply> = replies.iter().filter(|r| r.gateway == observation.gateway).collect();
@@ -143,8 +174,8 @@ impl Details {
             Rows::Streams(rows) => Some(rows.clone()),
             _ => None,
         });
-        if streams.is_none() && predates_streams(observation) {
-            streams = Some(Fact::Known(Vec::new()));
+        if streams.known().is_none() && observation.predates(STREAMS_SINCE) {
+            streams = Fact::Known(Vec::new());
         }
 
         let start_flags = find_answer(&replies, &Query::StartFlags, |rows| match rows {
@@ -159,23 +190,19 @@ impl Details {
             Rows::Connections(rows) => Some(rows.clone()),
             _ => None,
         });
-        Self { streams, start_flags, sizes, connections, ..Self::default() }
+        Self { start_flags, streams, sizes, connections }
     }
 }
 
-fn predates_streams(observation: &Observation) -> bool {
-    observation.version().known().is_some_and(|version| *version < STREAMS_SINCE)
-}
-
-/// Finds the reply to `query`, and extracts its rows with `pick`. Without a reply, the answer is unknown if
-/// another query has failed, because this one was then skipped. Otherwise the query is not supported, and the
-/// result is `None`.
-fn find_answer<T>(replies: &[&Reply], query: &Query, pick: impl Fn(&Rows) -> Option<T>) -> Option<Fact<T>> {
+/// Finds the reply to `query`, and extracts its rows with `pick`. A query is skipped after another has failed, so it
+/// then gets that one's error.
+fn find_answer<T>(replies: &[&Reply], query: &Query, pick: impl Fn(&Rows) -> Option<T>) -> Fact<T> {
     let matching_reply = replies.iter().find(|reply| reply.query == *query);
-    let reply = matching_reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()))?;
+    let reply = matching_reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()));
 
-    Some(match &reply.result {
-        Ok(answer) => Fact::from_option(pick(&answer.rows), "the answer has rows of another query"),
-        Err(why) => Fact::Unknown(why.clone()),
-    })
+    match reply.map(|reply| &reply.result) {
+        Some(Ok(answer)) => Fact::from_option(pick(&answer.rows), "the answer has rows of another query"),
+        Some(Err(why)) => Fact::Unknown(why.clone()),
+        None => Fact::unknown(NO_REPLY),
+    }
 }

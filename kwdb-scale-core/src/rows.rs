@@ -123,30 +123,6 @@ pub enum Query {
     },
 }
 
-impl Query {
-    /// Returns `true` if a source may fail this query with `Unsupported`, because some releases of this crate
-    /// or of KWDB predate it.
-    pub(crate) fn is_optional(&self) -> bool {
-        matches!(
-            self,
-            Self::StartFlags
-                | Self::Streams
-                | Self::Moves { .. }
-                | Self::Sizes
-                | Self::Abandoned
-                | Self::Statements
-                | Self::StoredSettings(_)
-                | Self::Touch { .. }
-                | Self::Connections
-                | Self::RowCounts { .. }
-                | Self::Retentions
-                | Self::Columns(_)
-                | Self::RowCountsOf(_)
-                | Self::RangeLog { .. }
-        )
-    }
-}
-
 /// The rows that answer a [`Query`]. The variant matches the query.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]

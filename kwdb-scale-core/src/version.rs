@@ -7,6 +7,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// The first release that has `get_range_count`.
+pub(crate) const COUNTS_ROWS_SINCE: Version = Version::new(3, 0, 1);
+
 /// A release number such as `V3.2.1`, ordered by its numbers.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(try_from = "String", into = "String")]
@@ -120,7 +123,7 @@ impl Capabilities {
             sync_period_secs: if v >= Version::new(3, 2, 0) { 0 } else { 10 },
             async_consensus: v >= Version::new(3, 2, 0),
             reliable_series_moves: v >= Version::new(3, 2, 0),
-            counts_rows: v >= Version::new(3, 0, 1),
+            counts_rows: v >= COUNTS_ROWS_SINCE,
             deploy_join_tls: v >= Version::new(2, 1, 0),
             deploy_join_waits: v >= Version::new(3, 1, 0),
             kw_status: v >= Version::new(3, 1, 0),

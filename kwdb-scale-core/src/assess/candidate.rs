@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::Context;
-use crate::fact::Fact;
 use crate::host_facts::Placement;
 use crate::observation::Node;
 use crate::observation::zone::ConstraintGroup;
@@ -23,7 +22,7 @@ impl<'a> Candidate<'a> {
             return Self::of_host(cx, host);
         }
 
-        let rows = cx.details.start_flags.as_ref().and_then(Fact::known);
+        let rows = cx.details.queried.start_flags.known();
         let row = rows.into_iter().flatten().find(|row| row.node_id == node.id);
         let attributes = row.map_or(&[][..], |row| &row.attributes);
         Some(Self { name: node.id.to_string(), locality: node.locality.known()?, attributes })

@@ -55,7 +55,7 @@ pub(super) fn cure_for_empty(node: NodeId, details: &Details) -> String {
 }
 
 fn was_gone(node: NodeId, details: &Details) -> bool {
-    details.gone.contains(&node)
+    details.journals.gone.contains(&node)
 }
 
 impl Remedy {

@@ -460,6 +460,11 @@ impl Observation {
         Fact::from_option(lowest, "no node is known")
     }
 
+    /// Returns `true` if a node that is up is known to run a release before this one.
+    pub(crate) fn predates(&self, release: Version) -> bool {
+        self.version().known().is_some_and(|lowest| *lowest < release)
+    }
+
     /// Returns the current value of a setting, or `Known(None)` if the server does not have that setting.
     pub fn setting(&self, name: &str) -> Fact<Option<&str>> {
         self.settings.as_ref().map(|all| all.get(name).map(String::as_str))

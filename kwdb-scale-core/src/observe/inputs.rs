@@ -13,7 +13,7 @@ use jiff::SignedDuration;
 use super::{ObserveOptions, observe_details, observe_hosts};
 use crate::assess::{Assessment, Finding, Input, Severity, When, copies_series, for_observation, run_checks};
 use crate::comparison::{CRASH_CHECK, Comparison, Crash, Effort};
-use crate::details::Details;
+use crate::details::{Details, QueriedFacts};
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply};
 use crate::plan::{gateways, plan_assessed};
@@ -105,7 +105,15 @@ pub(crate) async fn check_in_poll(
         };
         observe_hosts(observation, Some(&*ports.lifecycle), &options, Some(&*ports.clock)).await;
     }
-    gather_and_check(ports, observation, Details::build(observation, replies), checks, policy, caller).await
+    gather_and_check(
+        ports,
+        observation,
+        QueriedFacts::build(observation, replies).into(),
+        checks,
+        policy,
+        caller,
+    )
+    .await
 }
 
 /// Runs the checks that are due, and those of the caller. Unless they refuse, gathers two slow inputs where
@@ -121,7 +129,7 @@ async fn gather_and_check(
     let when = checks.when;
     let request = &checks.request;
 
-    details.stopped.clone_from(&checks.stopped);
+    details.journals.stopped.clone_from(&checks.stopped);
     details.rows.clone_from(&checks.rows);
     if let Some(caller) = caller
         && (Input::Configuration.is_needed(when) || Input::Journals.is_needed(when))
@@ -161,13 +169,13 @@ async fn gather_and_check(
     }
 
     if !request.accepts(CRASH_CHECK) {
-        details.earlier_crashes = caller.earlier_crashes(observation).await;
+        details.journals.earlier_crashes = caller.earlier_crashes(observation).await;
     }
     // A repair does not count the nodes that are gone.
     if request.operation.is_repair() {
-        details.earlier_crashes.retain(|crash| !assessment.change.remove.contains(&crash.node));
+        details.journals.earlier_crashes.retain(|crash| !assessment.change.remove.contains(&crash.node));
     }
-    if details.earlier_crashes.is_empty() {
+    if details.journals.earlier_crashes.is_empty() {
         details.rows = caller.compare_rows(observation, Effort::for_plan(request)).await;
     }
     with_rules_of(caller, &own_findings, run_checks(when, observation, &details, request, policy))

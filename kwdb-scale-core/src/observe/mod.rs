@@ -26,7 +26,7 @@ pub use self::inputs::{Caller, check_for_plan};
 use self::seeds::Turns;
 pub use self::seeds::{SeedAnswers, SeedRules};
 pub use self::survey::survey;
-use crate::details::Details;
+use crate::details::{Details, QueriedFacts};
 use crate::observation::roll_call::{self, RollCall};
 use crate::observation::{Observation, Reply, full_survey, view_survey};
 use crate::ports::{CertificateControl, FactSource, NodeLifecycle, PortError, PortErrorKind, Ports};
@@ -292,10 +292,11 @@ pub async fn observe_details(facts: &dyn FactSource, observation: &Observation) 
     let facts = awaited.noting_errors(facts);
 
     let mut replies = Vec::new();
-    for query in &Details::QUERIES {
+    for query in &QueriedFacts::QUERIES {
         replies.extend(reply_if_supported(gateway, query, facts.fetch(gateway, query).await));
     }
-    Details { transient_errors: awaited.transient_errors(), ..Details::build(observation, &replies) }
+    let queried = QueriedFacts::build(observation, &replies);
+    Details { queried, transient_errors: awaited.transient_errors(), ..Details::default() }
 }
 
 async fn fetch_reply(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {

@@ -3,7 +3,7 @@
 use super::Plan;
 use crate::assess::SERIES_DISK_CHECKS;
 use crate::topology::NodeClass;
-use crate::version::{Capabilities, Version};
+use crate::version::{COUNTS_ROWS_SINCE, Capabilities, Version};
 
 impl Plan {
     /// Returns `true` if KWDB may be asked to move time-series ranges ahead of its own pace. That needs a
@@ -18,7 +18,7 @@ impl Plan {
     pub(crate) fn can_count_rows(&self) -> bool {
         let members = self.fingerprint.nodes.values().filter(|node| node.class == NodeClass::Member);
         let mut releases = members.filter_map(|node| Version::parse(node.build.known()?).ok());
-        releases.all(|release| release >= Version::new(3, 0, 1))
+        releases.all(|release| release >= COUNTS_ROWS_SINCE)
     }
 
     /// Returns `true` if every member is known to run V3.2.0 or newer. A new node must have a member's

@@ -10,6 +10,10 @@ use crate::topology::Address;
 
 /// Runs a fixed set of [queries](Query) and returns typed rows.
 ///
+/// A source must answer every query. An error makes a fact unknown, which refuses the changes that depend on it.
+/// Only a release of KWDB that lacks a table or a function excuses a query, which then fails with
+/// [`Unsupported`](super::PortErrorKind::Unsupported). A source that sends [`sql`](crate::statement::sql) does all that.
+///
 /// # Wrapping it
 /// Forward both methods, also for queries that you do not know. Never cache an answer, and keep the kind of
 /// each error.

@@ -161,7 +161,7 @@ fn empty_member_that_listens_on_another_port_than_it_advertises_is_named() {
         reported.listen_port = listen_port;
         let mut details = Details::default();
         details.configuration.hosts.insert(host(4), configured);
-        details.start_flags = Some(Fact::Known(vec![reported]));
+        details.queried.start_flags = Fact::Known(vec![reported]);
 
         let mut observation = cluster.observe();
         observation.hosts.clear();

@@ -140,7 +140,7 @@ fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
         // The draining flag must not count as proof of an orderly stop.
         cluster.liveness_row(5).draining = Some(true);
         let mut details = Details::default();
-        details.stopped.extend(stopped.iter().copied());
+        details.journals.stopped.extend(stopped.iter().copied());
         safe_to_wipe_with(&cluster.observe(), &details, &[REMOVED_NODE])
     };
 

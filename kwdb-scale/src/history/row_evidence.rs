@@ -75,8 +75,8 @@ pub(crate) fn add_fuller_copies(details: &mut Details, observation: &Observation
     for node in observation.of_class(NodeClass::Removed) {
         match Evidence::about(node, history) {
             Evidence::Vouched => {}
-            Evidence::Short => drop(details.fuller_copies.insert(node.id)),
-            _ => drop(details.uncompared.insert(node.id)),
+            Evidence::Short => drop(details.journals.fuller_copies.insert(node.id)),
+            _ => drop(details.journals.uncompared.insert(node.id)),
         }
     }
 }

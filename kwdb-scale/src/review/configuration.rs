@@ -36,7 +36,7 @@ impl Cluster {
         self.add_own_details(observation, &mut details).await;
         // Only its arguments show why a member gets no replica.
         if observation.of_class(NodeClass::Member).any(|node| node.replicas.known() == Some(&0)) {
-            details.start_flags = observe_details(&*self.ports().facts, observation).await.start_flags;
+            details.queried = observe_details(&*self.ports().facts, observation).await.queried;
         }
 
         check_configuration(observation, &details, &self.empty_request())

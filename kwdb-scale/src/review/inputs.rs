@@ -126,15 +126,19 @@ impl Cluster {
     /// Adds the details that come from the configuration and the recent journals.
     pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
-        details.paused_by = self.paused_by(observation).await;
-        details.balancing_held_by = self.balancing_holder(observation).await.map(|past| past.id().to_owned());
+        details.journals.paused_by = self.paused_by(observation).await;
+        details.journals.balancing_held_by =
+            self.balancing_holder(observation).await.map(|past| past.id().to_owned());
 
         // Finding these reads all journals, and matters only for a removed node that runs again.
         if observation.nodes.values().any(Node::is_drained)
             && let Some(cluster) = observation.cluster_id.known()
             && let Ok(history) = self.history_of(cluster).await
         {
-            details.gone.extend(history.operations().flat_map(|past| past.ledger().given_up_as_gone()));
+            details
+                .journals
+                .gone
+                .extend(history.operations().flat_map(|past| past.ledger().given_up_as_gone()));
         }
     }
 
@@ -167,16 +171,19 @@ impl Cluster {
         let Some(cluster) = observation.cluster_id.known() else { return };
         match history {
             Ok(history) => {
-                details.taken = self.addresses_taken_by_others(history);
+                details.journals.taken = self.addresses_taken_by_others(history);
 
                 let history = history.clone().only(cluster);
-                details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
+                details
+                    .journals
+                    .stopped
+                    .extend(history.operations().flat_map(|past| &past.ledger().ended_there));
                 add_fuller_copies(details, observation, &history);
-                details.needed = self.addresses_still_needed(&history);
-                details.journals_error =
+                details.journals.needed = self.addresses_still_needed(&history);
+                details.journals.error =
                     history.damaged().next().map(|journal| damage_error(journal).to_string());
             }
-            Err(error) => details.journals_error = Some(error.to_string()),
+            Err(error) => details.journals.error = Some(error.to_string()),
         }
     }
 

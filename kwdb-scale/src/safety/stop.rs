@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Retry};
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::observe::observe_details;
-use kwdb_scale_core::ports::{FactSource, PortErrorKind};
+use kwdb_scale_core::ports::FactSource;
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::safety::{Answer, Question, Untested, ok_to_stop, ok_to_stop_with};
@@ -181,15 +181,7 @@ impl Cluster {
         accepted: &'a BTreeSet<Untested>,
     ) -> Draft<'a> {
         let details = observe_details(&*self.ports().facts, observation).await;
-        let mut draft = Draft::new(ok_to_stop_with(observation, &details, nodes), accepted);
-        if details.streams.is_none() {
-            let gap = Gap::lasting(
-                "it is unknown whether a stream is enabled",
-                "let your FactSource answer Query::Streams, or accept streams",
-            );
-            draft.leave_untested(Untested::Streams, gap);
-        }
-        draft
+        Draft::new(ok_to_stop_with(observation, &details, nodes), accepted)
     }
 
     /// Returns an objection for each other member that fails to answer a query. A member that has just died
@@ -215,10 +207,6 @@ impl Cluster {
         let fetched = self.ports().facts.fetch(&observation.gateway, &Query::Statements).await;
         let rows = match fetched.map(|statements| statements.rows) {
             Ok(Rows::Statements(rows)) => rows,
-            Err(error) if error.kind() == PortErrorKind::Unsupported => {
-                let cure = "let your FactSource answer Query::Statements, or accept statements";
-                return draft.leave_untested(Untested::Statements, Gap::lasting(VACUUM_UNKNOWN, cure));
-            }
             other => {
                 let cause =
                     other.err().map_or("the answer has another form".to_owned(), |error| error.chain());

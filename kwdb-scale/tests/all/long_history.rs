@@ -134,7 +134,7 @@ async fn stop_of_a_node_is_known_even_if_only_an_old_finished_journal_records_it
 
     let details = history.cluster.details(&observation).await;
 
-    assert!(details.stopped.contains(&NodeId(6)));
+    assert!(details.journals.stopped.contains(&NodeId(6)));
 }
 
 #[tokio::test]

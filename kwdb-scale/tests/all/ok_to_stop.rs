@@ -328,20 +328,19 @@ async fn cluster_whose_query_for_a_vacuum_fails(kind: PortErrorKind) -> Cluster 
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_query_for_a_vacuum_is_a_no_and_is_waited_for_only_if_it_can_recover() {
-    for (kind, condition, is_waited_for) in [
-        (PortErrorKind::Deadline, Untested::Vacuum, true),
-        (PortErrorKind::Unsupported, Untested::Statements, false),
-    ] {
+async fn failed_query_for_a_vacuum_is_a_no_and_is_waited_for() {
+    for kind in [PortErrorKind::Deadline, PortErrorKind::Unsupported] {
         let cluster = cluster_whose_query_for_a_vacuum_fails(kind).await;
 
         let mut has_waited = false;
         let request = StopRequest::new(["n2"]).patience(PATIENCE).on_wait(|_| has_waited = true);
         let answer = cluster.ok_to_stop(request).await.unwrap();
-        assert_eq!((answer.is_yes(), answer.untested()), (false, &[condition][..]));
-        assert_eq!(has_waited, is_waited_for);
+        assert_eq!((answer.is_yes(), answer.untested()), (false, &[Untested::Vacuum][..]));
+        assert!(has_waited);
 
-        assert!(cluster.ok_to_stop(StopRequest::new(["n2"]).accept(condition)).await.unwrap().is_yes());
+        assert!(
+            cluster.ok_to_stop(StopRequest::new(["n2"]).accept(Untested::Vacuum)).await.unwrap().is_yes()
+        );
     }
 }
 

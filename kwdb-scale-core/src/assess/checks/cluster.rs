@@ -316,9 +316,7 @@ pub(super) const CONNECTIONS_FIT: Check = Check {
 
 /// Warns if the members that remain cannot take the clients of those that leave.
 fn check_connections_fit(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(rows) = &cx.details.connections else { return Vec::new() };
-
-    known_or(rows, "the number of SQL connections", |rows| {
+    known_or(&cx.details.queried.connections, "the number of SQL connections", |rows| {
         let of_members = rows.iter().filter(|row| cx.running_nodes().any(|node| node.id == row.node_id));
         let open: u64 = of_members.filter_map(|row| row.open).sum();
         let Some(limit) = rows.iter().find_map(|row| row.limit) else { return Vec::new() };

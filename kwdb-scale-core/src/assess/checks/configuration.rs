@@ -241,12 +241,11 @@ pub(super) const TS_STORE_UNDESCRIBED: Check = Check {
 /// disk.
 fn find_unconfigured_series_disks(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
-    let rows = match &cx.details.start_flags {
-        Some(Fact::Known(rows)) => rows,
-        Some(Fact::Unknown(why)) => {
+    let rows = match &cx.details.queried.start_flags {
+        Fact::Known(rows) => rows,
+        Fact::Unknown(why) => {
             return vec![Problem::unknown("where members keep their time-series data", why)];
         }
-        None => return Vec::new(),
     };
 
     let mut lines = Vec::new();

@@ -3,7 +3,7 @@
 use super::subjects::{joining, lacks_unit};
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
 use crate::assess::{Context, Severity};
-use crate::details::Details;
+use crate::details::QueriedFacts;
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::Observation;
@@ -21,14 +21,14 @@ pub(crate) enum FlagConflict {
     Host { message: String, cure: String },
 }
 
-/// Returns the flags of the running nodes, or `None` if the `FactSource` does not report them.
+/// Returns the flags of the running nodes.
 ///
 /// A node that has just joined has no row yet. It could not have joined with conflicting flags, so the other
 /// rows are sufficient.
-fn member_flags<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(NodeId, &'a SharedFlags)>>> {
-    let rows = match details.start_flags.as_ref()? {
+fn member_flags<'a>(obs: &Observation, queried: &'a QueriedFacts) -> Fact<Vec<(NodeId, &'a SharedFlags)>> {
+    let rows = match &queried.start_flags {
         Fact::Known(rows) => rows,
-        Fact::Unknown(why) => return Some(Fact::Unknown(why.clone())),
+        Fact::Unknown(why) => return Fact::Unknown(why.clone()),
     };
 
     let runs = |id| {
@@ -39,14 +39,14 @@ fn member_flags<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<
     let running = rows.iter().filter(|row| runs(&row.node_id));
     let known: Vec<_> = running.filter_map(|row| Some((row.node_id, row.flags.known()?))).collect();
     if known.is_empty() {
-        return Some(Fact::unknown("no live member has recorded its start command"));
+        return Fact::unknown("no live member has recorded its start command");
     }
-    Some(Fact::Known(known))
+    Fact::Known(known)
 }
 
 /// Returns the `--cluster-name` that the members require from clients of the admin RPC, if any.
 pub(super) fn required_cluster_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
-    let members = member_flags(cx.obs, cx.details)?;
+    let members = member_flags(cx.obs, &cx.details.queried);
     let strict = members
         .known()?
         .iter()
@@ -56,10 +56,14 @@ pub(super) fn required_cluster_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
 }
 
 /// Returns the start flags of the new node on `host` that conflict with the members' flags or release. Empty
-/// if the adapters do not report start flags.
-pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFacts) -> Vec<FlagConflict> {
+/// if the `NodeLifecycle` does not report them.
+pub(crate) fn flag_conflicts(
+    obs: &Observation,
+    queried: &QueriedFacts,
+    host: &HostFacts,
+) -> Vec<FlagConflict> {
     let name = &host.host;
-    let (new_flags, members) = match (&host.start_flags, member_flags(obs, details)) {
+    let (new_flags, members) = match (&host.start_flags, member_flags(obs, queried)) {
         (Some(Fact::Unknown(why)), _) => {
             let message = format!("the start flags of host {name} are unknown: {why}");
             let cure = if host.setup.needs_reload {
@@ -72,9 +76,9 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
             };
             return vec![FlagConflict::Host { message, cure: cure.to_owned() }];
         }
-        (Some(_), Some(Fact::Unknown(why))) => return vec![FlagConflict::MembersUnknown(why)],
-        (Some(Fact::Known(new_flags)), Some(Fact::Known(members))) => (new_flags, members),
-        (None, _) | (_, None) => return Vec::new(),
+        (Some(_), Fact::Unknown(why)) => return vec![FlagConflict::MembersUnknown(why)],
+        (Some(Fact::Known(new_flags)), Fact::Known(members)) => (new_flags, members),
+        (None, _) => return Vec::new(),
     };
 
     let mut conflicts = Vec::new();
@@ -174,7 +178,7 @@ pub(super) const HOST_FLAGS: Check = Check {
 
 fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
-    let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, cx.details, facts));
+    let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, &cx.details.queried, facts));
 
     let mut problems: Vec<Problem> = conflicts
         .map(|conflict| match conflict {
@@ -200,17 +204,13 @@ pub(super) const HOST_FLAGS_UNREPORTED: Check = Check {
     ..Check::DEFAULT
 };
 
-/// Warns that a new host's start flags could not be compared, because a port omits them or those of the
-/// members.
 fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for (host, facts) in joining(cx) {
-        let whose = match (&facts.start_flags, &cx.details.start_flags) {
-            (None, _) => "the NodeLifecycle does not report the host's",
-            (_, None) => "the FactSource does not report the members'",
-            _ => continue,
-        };
-        let message = format!("the start flags of host {host} were not compared with the members': {whose}");
+    for (host, _) in joining(cx).into_iter().filter(|(_, facts)| facts.start_flags.is_none()) {
+        let message = format!(
+            "the start flags of host {host} were not compared with the members': the NodeLifecycle does not \
+             report the host's"
+        );
         let cure = "compare --max-offset and --cluster-name yourself: another --max-offset makes every \
                     member panic";
         found.push(Problem::new(message).cure(cure));
@@ -230,7 +230,7 @@ pub(super) const HOST_RAFT_STORE: Check = Check {
 };
 
 fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
-    let Some(Fact::Known(members)) = member_flags(cx.obs, cx.details) else { return Vec::new() };
+    let Fact::Known(members) = member_flags(cx.obs, &cx.details.queried) else { return Vec::new() };
 
     let mut found = Vec::new();
     for (host, facts) in joining(cx) {

@@ -262,6 +262,6 @@ fn listen_port_of_member(cx: &Context<'_>, node: &Node) -> Option<u16> {
         return None;
     }
 
-    let rows = cx.details.start_flags.as_ref()?.known()?;
+    let rows = cx.details.queried.start_flags.known()?;
     rows.iter().find(|row| row.node_id == node.id)?.listen_port
 }

@@ -126,7 +126,7 @@ pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
 }
 
 fn largest_replica_bytes(cx: &Context<'_>) -> Option<u64> {
-    let sizes = cx.details.sizes.as_ref().and_then(Fact::known);
+    let sizes = cx.details.queried.sizes.known();
     if let Some(largest) = sizes.into_iter().flatten().filter_map(|row| row.largest_replica).max() {
         return Some(largest);
     }

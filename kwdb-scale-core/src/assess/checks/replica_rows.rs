@@ -227,7 +227,7 @@ fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
     let crashes = cx.comparison().into_iter().flat_map(|rows| &rows.crashes);
     let mut problems = Vec::from_iter(crashes.map(|crash| Problem::new(crash.describe()).cure(crash.cure())));
 
-    for crash in &cx.details.earlier_crashes {
+    for crash in &cx.details.journals.earlier_crashes {
         let message = format!("no rows are counted, because in an earlier operation {}", crash.describe());
         let cure = format!("{}; to count its rows again, add --accept {CRASH_CHECK}", crash.cure());
         problems.push(Problem::new(message).cure(cure).warn_if(cx.is_repair() || cx.request.takes_over()));

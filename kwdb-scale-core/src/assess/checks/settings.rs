@@ -218,7 +218,7 @@ fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
     let problem = Problem::new(format!(
         "a pause has switched balancing off, so new nodes get no share of the data: {values}"
     ));
-    if let Some(id) = &cx.details.paused_by {
+    if let Some(id) = &cx.details.journals.paused_by {
         let cure = format!("resume or undo the paused operation ({id})");
         return vec![problem.cure(cure).remedies([Remedy::Resume(id.clone()), Remedy::Undo(id.clone())])];
     }
@@ -247,7 +247,7 @@ fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    if let Some(holder) = &cx.details.balancing_held_by
+    if let Some(holder) = &cx.details.journals.balancing_held_by
         && cx.request.options.redistribution != Redistribution::Off
     {
         return vec![Problem::new(format!(

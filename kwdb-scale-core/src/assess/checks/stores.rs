@@ -447,7 +447,7 @@ fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> V
         );
         found.extend(fuller_copy_obstacle(cx, newest.id));
     }
-    if let Some(why) = &cx.details.journals_error {
+    if let Some(why) = &cx.details.journals.error {
         let message = format!("what the journals say about the store of host {host} is unknown: {why}");
         found.push((message, "plan again when they can be read"));
     }
@@ -484,9 +484,9 @@ fn fuller_copy_obstacle(cx: &Context<'_>, node: NodeId) -> Option<(String, &'sta
     let compares_all = Effort::for_plan(cx.request).precedes_proof()
         && !cx.details.rows.as_ref().is_some_and(has_lasting_gap);
 
-    let why = if cx.details.fuller_copies.contains(&node) {
+    let why = if cx.details.journals.fuller_copies.contains(&node) {
         "its removal has found short replicas"
-    } else if cx.details.uncompared.contains(&node) && !compares_all {
+    } else if cx.details.journals.uncompared.contains(&node) && !compares_all {
         "neither its removal nor this change compares all of them"
     } else {
         return None;

@@ -7,24 +7,21 @@ pub(crate) use crate::assess::streams::{SWITCH_STREAMS_OFF, enabled_streams};
 use crate::assess::{Context, Severity};
 use crate::fact::Fact;
 use crate::request::{Goal, STREAMS_RISK};
-use crate::rows::StreamRow;
 
 /// Returns `true` if enabled streams only cause a warning.
 pub(crate) fn ignores_streams(goal: &Goal, accepted: &BTreeSet<String>) -> bool {
     goal.is_repair() || accepted.contains(STREAMS_RISK)
 }
 
-fn enabled_streams_problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
-    match streams {
-        Fact::Unknown(why) => Some(Problem::unknown("whether a stream is enabled", why)),
-        Fact::Known(streams) => enabled_streams(streams).map(|message| {
-            Problem::new(message).evidence([
-                "a stream does not capture rows that are inserted through a new node, and it ends \
-                 when a node stops"
-                    .to_owned(),
-            ])
-        }),
-    }
+fn find_enabled_streams(cx: &Context<'_>) -> Option<Problem> {
+    let problem = match &cx.details.queried.streams {
+        Fact::Unknown(why) => Problem::unknown("whether a stream is enabled", why),
+        Fact::Known(streams) => Problem::new(enabled_streams(streams)?).evidence([
+            "a stream does not capture rows that are inserted through a new node, and it ends when a node stops"
+                .to_owned(),
+        ]),
+    };
+    Some(problem.cure(SWITCH_STREAMS_OFF))
 }
 
 pub(super) const STREAMS: Check = Check {
@@ -43,13 +40,12 @@ fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
 
-    let streams = cx.details.streams.as_ref();
-    Vec::from_iter(streams.and_then(enabled_streams_problem).map(|problem| problem.cure(SWITCH_STREAMS_OFF)))
+    Vec::from_iter(find_enabled_streams(cx))
 }
 
 pub(super) const STREAMS_IGNORED: Check = Check {
     name: "streams-ignored",
-    what: "the same with `--accept streams` or `--gone`, or if streams are not reported",
+    what: "the same with `--accept streams` or `--gone`",
     source: "a repair must not wait",
     severities: Severities::for_changes(Severity::Warn),
     inputs: &[Input::Cluster, Input::Queries],
@@ -57,14 +53,10 @@ pub(super) const STREAMS_IGNORED: Check = Check {
     ..Check::DEFAULT
 };
 
-/// Warns of streams that do not refuse the change: the request ignores them, or they are not reported.
 fn warn_ignored(cx: &Context<'_>) -> Vec<Problem> {
-    let found = match &cx.details.streams {
-        None => Some(Problem::new("the FactSource does not report streams, so their targets may miss rows")),
-        Some(streams) if ignores_streams(&cx.request.operation, &cx.request.options.accepted) => {
-            enabled_streams_problem(streams)
-        }
-        Some(_) => None,
-    };
-    Vec::from_iter(found.map(|problem| problem.cure(SWITCH_STREAMS_OFF)))
+    if !ignores_streams(&cx.request.operation, &cx.request.options.accepted) {
+        return Vec::new();
+    }
+
+    Vec::from_iter(find_enabled_streams(cx))
 }

@@ -173,10 +173,9 @@ pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -
         ));
     }
 
-    match &details.streams {
-        None => {}
-        Some(Fact::Unknown(why)) => answer.object_to_unknown("whether a stream is enabled", why),
-        Some(Fact::Known(streams)) => {
+    match &details.queried.streams {
+        Fact::Unknown(why) => answer.object_to_unknown("whether a stream is enabled", why),
+        Fact::Known(streams) => {
             if let Some(message) = enabled_streams(streams) {
                 answer.add_objection(message, &refused_stream_cure(), Retry::NeedsPerson);
             }

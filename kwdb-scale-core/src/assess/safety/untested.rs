@@ -11,8 +11,6 @@ use serde::{Serialize, Serializer};
 pub enum Untested {
     /// The remaining replicas may not have caught up, because the admin RPC cannot be used.
     CatchingUp,
-    /// A stream may be enabled, because your source of facts does not list them.
-    Streams,
     /// A process may still use the directories of a node, whose host is not configured or does not answer.
     Directories,
     /// `VACUUM TS DATABASES` may run, because the query for it has failed.
@@ -22,35 +20,23 @@ pub enum Untested {
     /// The disks of a node that died may have time-series rows that the cluster lacks. Its repair has skipped the
     /// count or has found short replicas, or this cluster's rows cannot all be counted.
     Rows,
-    /// `VACUUM TS DATABASES` may run, because your source of facts does not list the running statements.
-    Statements,
     /// The answer may be about another site: neither the host nor its store names the cluster, or the
     /// configuration has no `id` and leaves a doubt.
     Site,
 }
 
 impl Untested {
-    const ALL: [Self; 8] = [
-        Self::CatchingUp,
-        Self::Streams,
-        Self::Directories,
-        Self::Vacuum,
-        Self::OtherCluster,
-        Self::Rows,
-        Self::Statements,
-        Self::Site,
-    ];
+    const ALL: [Self; 6] =
+        [Self::CatchingUp, Self::Directories, Self::Vacuum, Self::OtherCluster, Self::Rows, Self::Site];
 
     /// Returns the name that JSON has, and that `--accept` takes.
     pub fn name(self) -> &'static str {
         match self {
             Self::CatchingUp => "catching_up",
-            Self::Streams => "streams",
             Self::Directories => "directories",
             Self::Vacuum => "vacuum",
             Self::OtherCluster => "other_cluster",
             Self::Rows => "rows",
-            Self::Statements => "statements",
             Self::Site => "site",
         }
     }

@@ -29,7 +29,7 @@ pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId])
         answer.add_objection(message, ASK_OTHER_CLUSTER, Retry::NeedsPerson);
     }
     let addresses = BTreeSet::from_iter(nodes.iter().filter_map(|node| obs.nodes.get(node)?.address.known()));
-    for message in addresses.into_iter().filter_map(|address| details.needed.get(address)) {
+    for message in addresses.into_iter().filter_map(|address| details.journals.needed.get(address)) {
         let cure = "keep that host on until the operation has ended, or is undone";
         answer.add_objection(
             message.clone(),
@@ -37,7 +37,7 @@ pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId])
             Retry::WhenFactChanges("unfinished operations".to_owned()),
         );
     }
-    if let Some(why) = &details.journals_error {
+    if let Some(why) = &details.journals.error {
         answer.object_to_unknown("what the journals say about these disks", why);
     }
     answer
@@ -50,7 +50,7 @@ pub(crate) const ASK_OTHER_CLUSTER: &str = "leave that host alone, and ask safe-
 pub(crate) fn taken_hosts(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Vec<String> {
     let describe = |node: &NodeId| {
         let address = obs.nodes.get(node)?.address.known()?;
-        let other = details.taken.get(address)?;
+        let other = details.journals.taken.get(address)?;
         Some(format!(
             "cluster {other} has last had a node at {address}, so the store there may not be that of {node}"
         ))
@@ -92,7 +92,7 @@ pub(crate) fn last_copies(obs: &Observation, details: &Details, nodes: &[NodeId]
 
 /// Returns `true` if the node has begun to drain, and a journal records its graceful stop.
 fn stopped_gracefully(node: &Node, details: &Details) -> bool {
-    node.draining == Fact::Known(true) && details.stopped.contains(&node.id)
+    node.draining == Fact::Known(true) && details.journals.stopped.contains(&node.id)
 }
 
 /// Answers yes if `nodes` are removed, a second member confirms that, and every range has a quorum. This part

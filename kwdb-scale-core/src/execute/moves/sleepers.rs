@@ -80,7 +80,7 @@ impl Sleepers {
     }
 
     pub(in crate::execute) fn record_answers(&mut self, at: Timestamp, looked: &Looked) {
-        // If the touch has failed or is not supported, its ranges are left to the lists.
+        // If the touch has failed, its ranges are left to the lists.
         let touched = self.touching.drain(..).filter_map(|range| self.ranges.remove_entry(&range));
         let before: BTreeMap<RangeId, Sleeper> = touched.collect();
 

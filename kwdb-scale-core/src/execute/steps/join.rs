@@ -21,7 +21,7 @@ use super::vocabulary::view::{
 };
 use super::waits::stall;
 use crate::assess::{FlagConflict, flag_conflicts};
-use crate::details::Details;
+use crate::details::QueriedFacts;
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::state::State;
@@ -50,7 +50,7 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
     // A host that this operation has installed is checked before its node starts.
     let checks = if work.inspects_host { install::checks(&state.ledger, host) } else { None };
     if work.inspects_host {
-        for_first_gateway.extend(Details::QUERIES);
+        for_first_gateway.extend(QueriedFacts::QUERIES);
         if checks.is_some() {
             let mut survey = full_survey();
             survey.retain(|query| !for_first_gateway.contains(query));
@@ -277,7 +277,7 @@ fn stop_if_join_list_stale(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> 
 /// Stops the operation if the new node's start flags conflict with those of the members, and waits if those
 /// are unknown. This was checked when the operation began, but that may be hours ago.
 fn block_if_flags_conflict(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
-    let first_conflict = flag_conflicts(ctx.obs, &ctx.details(), host).into_iter().next()?;
+    let first_conflict = flag_conflicts(ctx.obs, &ctx.queried(), host).into_iter().next()?;
     Some(match first_conflict {
         FlagConflict::MembersUnknown(why) => {
             let problem = format!("the start flags of the members are unknown: {why}");

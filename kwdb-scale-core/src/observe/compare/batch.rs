@@ -20,7 +20,6 @@ const WORK: SignedDuration = SignedDuration::from_millis(500);
 pub(super) struct Batches {
     /// The server's time for one range in the last statement.
     time_per_range: Option<SignedDuration>,
-    is_unsupported: bool,
     /// The counts of the current batch that have not been judged yet.
     ahead: BTreeMap<RangeId, VecDeque<Counts>>,
 }
@@ -40,14 +39,6 @@ impl Batches {
         differing.map(|(range, _)| *range).collect()
     }
 
-    pub(super) fn are_supported(&self) -> bool {
-        !self.is_unsupported
-    }
-
-    pub(super) fn note_unsupported(&mut self) {
-        self.is_unsupported = true;
-    }
-
     pub(super) fn forget_counts(&mut self) {
         self.ahead.clear();
     }
@@ -55,7 +46,7 @@ impl Batches {
     /// Keeps the answer to a statement that has counted these `replicas`.
     pub(super) fn keep(&mut self, replicas: Vec<(RangeId, NodeId)>, rows: Vec<RowCountRow>) {
         if !rows.iter().map(|row| &row.node_id).eq(replicas.iter().map(|(_, node)| node)) {
-            return self.note_unsupported();
+            return;
         }
 
         let mut by_range: BTreeMap<RangeId, Counts> = BTreeMap::new();
@@ -69,7 +60,7 @@ impl Batches {
 
     pub(super) fn next_size(&self, round_trip: SignedDuration, time_left: Option<SignedDuration>) -> usize {
         let Some(time_per_range) = self.time_per_range else { return 1 };
-        if round_trip < LEAST_ROUND_TRIP || self.is_unsupported {
+        if round_trip < LEAST_ROUND_TRIP {
             return 1;
         }
 

@@ -17,6 +17,7 @@ use crate::observe::calls::{without_round_trip, yield_now};
 use crate::ports::{PortError, PortErrorKind};
 use crate::rows::{Answer, Query, RangeRow, RowCountRow, Rows};
 use crate::topology::{NodeId, RangeId};
+use crate::version::COUNTS_ROWS_SINCE;
 
 /// The state that outlasts the phases of a comparison.
 pub(super) struct Counter<'a> {
@@ -28,7 +29,6 @@ pub(super) struct Counter<'a> {
     batches: Batches,
     /// The ranges whose replicas are counted in a statement each.
     counted_singly: BTreeSet<RangeId>,
-    has_counted: bool,
 }
 
 /// The details of ranges and replicas that were not compared.
@@ -47,9 +47,16 @@ pub(super) struct Gaps {
 /// The reason why a statement has brought no counts.
 enum Failure {
     Error(String),
+    /// The release of KWDB cannot count rows.
     Unsupported,
     NoTime,
     Halted,
+}
+
+impl Failure {
+    fn malformed() -> Self {
+        Self::Error("the source of facts has not counted every replica".to_owned())
+    }
 }
 
 impl<'a> Counter<'a> {
@@ -61,7 +68,6 @@ impl<'a> Counter<'a> {
             keeper,
             batches: Batches::default(),
             counted_singly: BTreeSet::new(),
-            has_counted: false,
         }
     }
 
@@ -144,20 +150,17 @@ impl<'a> Counter<'a> {
         let rows = self.fetch_counts(&query, nodes, 1, limit).await;
         let counts = rows.and_then(|rows| {
             let count_of = |node: &NodeId| Some((*node, rows.iter().find(|row| row.node_id == *node)?.rows));
-            nodes.iter().map(count_of).collect::<Option<Counts>>().ok_or(Failure::Unsupported)
+            nodes.iter().map(count_of).collect::<Option<Counts>>().ok_or_else(Failure::malformed)
         });
 
         let error = match counts {
             Ok(counts) => {
-                self.has_counted = true;
                 self.gaps.errors.remove(&range);
                 return Ok(counts);
             }
             Err(Failure::NoTime) => return Err(Skip::NoTime),
             Err(Failure::Halted) => return Err(Skip::Halted),
-            Err(Failure::Unsupported) if !self.has_counted => return Err(Skip::Unsupported),
-            // The source can count, so the other ranges must not be skipped.
-            Err(Failure::Unsupported) => "the source of facts has not counted this range".to_owned(),
+            Err(Failure::Unsupported) => return Err(Skip::Unsupported),
             Err(Failure::Error(error)) => error,
         };
         self.gaps.errors.insert(range, error);
@@ -187,7 +190,7 @@ impl<'a> Counter<'a> {
 
     /// If this fails and harms no node, each range is counted alone, which shows the one at fault.
     async fn count_ahead(&mut self, ranges: &[RangeId], limit: &mut TimeLimit<'_>) {
-        if ranges.len() < 2 || !self.batches.are_supported() {
+        if ranges.len() < 2 {
             return;
         }
 
@@ -202,10 +205,9 @@ impl<'a> Counter<'a> {
             return;
         }
 
-        match self.fetch_counts(&Query::RowCounts(replicas.clone()), &nodes, ranges.len(), limit).await {
-            Ok(rows) => self.batches.keep(replicas, rows),
-            Err(Failure::Unsupported) => self.batches.note_unsupported(),
-            Err(_) => {}
+        let query = Query::RowCounts(replicas.clone());
+        if let Ok(rows) = self.fetch_counts(&query, &nodes, ranges.len(), limit).await {
+            self.batches.keep(replicas, rows);
         }
     }
 
@@ -236,10 +238,9 @@ impl<'a> Counter<'a> {
                 self.batches.note_work(work, ranges);
                 return Ok(rows);
             }
-            Some(Err(error)) if error.kind() != PortErrorKind::Unsupported => {
-                Failure::Error(describe_error(&error))
-            }
-            Some(_) => return Err(Failure::Unsupported),
+            Some(Ok(_)) => return Err(Failure::malformed()),
+            Some(Err(error)) if self.is_excused_by_release(&error) => return Err(Failure::Unsupported),
+            Some(Err(error)) => Failure::Error(describe_error(&error)),
             None if limit.is_over() => Failure::NoTime,
             None => Failure::Halted,
         };
@@ -251,6 +252,10 @@ impl<'a> Counter<'a> {
             self.view.halt(format!("a count had no answer within {READ_DEADLINE:#}"));
         }
         Err(if self.view.is_halted() { Failure::Halted } else { failure })
+    }
+
+    fn is_excused_by_release(&self, error: &PortError) -> bool {
+        error.kind() == PortErrorKind::Unsupported && self.view.obs.predates(COUNTS_ROWS_SINCE)
     }
 
     async fn fetch_unless_member_falls(

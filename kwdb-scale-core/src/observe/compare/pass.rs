@@ -133,7 +133,7 @@ impl<'c, 'a> Pass<'c, 'a> {
         self.counter.standings.uncounted(&self.counter.view.obs)
     }
 
-    /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
+    /// Counts and compares the rows of each range once. If time runs out, the release cannot count, or a
     /// node may have crashed, the remaining ranges stay uncounted.
     async fn count_each(&mut self, ranges: &[RangeId], on_progress: OnProgress<'_>) {
         let mut unbatched = ranges;

@@ -156,7 +156,7 @@ fn explain(skip: Skip, failed: &[FailedCount], view: &View<'_>) -> String {
         }
         Skip::Halted => view.halted_by.as_deref().unwrap_or_default(),
         Skip::Quorum => "a count can crash a damaged node, and a range would then lose its quorum",
-        Skip::Unsupported => "that needs KWDB V3.0.1 or newer, and a source of facts that counts rows",
+        Skip::Unsupported => "that needs KWDB V3.0.1 or newer",
         Skip::TooFewReplicas => "they have fewer than two live replicas",
         Skip::Changed => "KWDB is still moving or splitting them, so run status --rows when it has finished",
         Skip::NoTime => "the time did not allow it, so run status --rows to compare all",

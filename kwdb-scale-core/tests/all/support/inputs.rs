@@ -61,9 +61,9 @@ fn alter_hosts(observation: &mut Observation, _: &mut Details) {
 }
 
 fn alter_queries(_: &mut Observation, details: &mut Details) {
-    details.start_flags = Some(Fact::unknown("altered"));
-    details.streams = Some(Fact::unknown("altered"));
-    details.sizes = Some(Fact::unknown("altered"));
+    details.queried.start_flags = Fact::unknown("altered");
+    details.queried.streams = Fact::unknown("altered");
+    details.queried.sizes = Fact::unknown("altered");
 }
 
 fn alter_configuration(observation: &mut Observation, details: &mut Details) {
@@ -76,9 +76,9 @@ fn alter_configuration(observation: &mut Observation, details: &mut Details) {
 }
 
 fn alter_journals(observation: &mut Observation, details: &mut Details) {
-    details.stopped.extend(observation.nodes.keys());
-    details.gone.extend(observation.nodes.keys());
-    details.paused_by = Some("altered".to_owned());
+    details.journals.stopped.extend(observation.nodes.keys());
+    details.journals.gone.extend(observation.nodes.keys());
+    details.journals.paused_by = Some("altered".to_owned());
 }
 
 fn alter_stop_trial(observation: &mut Observation, details: &mut Details) {

@@ -18,8 +18,9 @@ pub fn healthy_details(observation: &Observation) -> Details {
         observation.nodes.keys().map(|node| StartFlagsRow::new(*node, Fact::Known(SharedFlags::default())));
 
     let mut details = Details::default();
-    details.start_flags = Some(Fact::Known(flags.collect()));
-    details.streams = Some(Fact::Known(Vec::new()));
+    details.queried.start_flags = Fact::Known(flags.collect());
+    details.queried.streams = Fact::Known(Vec::new());
+    details.queried.connections = Fact::Known(Vec::new());
     details
 }
 

@@ -4,14 +4,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 
-#[derive(Clone, Copy, PartialEq)]
-enum Source {
-    CountsBatches,
-    OfOlderRelease,
-}
-
 /// Adds 100 ranges, and returns a handle with the number of its round trips.
-async fn far_from(plant: &Plant, source: Source) -> (Cluster, Arc<AtomicUsize>) {
+async fn far_from(plant: &Plant) -> (Cluster, Arc<AtomicUsize>) {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "pumps", 100) };
     plant.world.cluster().create_table(table).unwrap();
     plant.world.advance(15 * MINUTE);
@@ -25,34 +19,25 @@ async fn far_from(plant: &Plant, source: Source) -> (Cluster, Arc<AtomicUsize>) 
             counter.fetch_add(1, Ordering::Relaxed);
         }
         world.advance(Duration::from_millis(300));
-        match &answer {
-            Ok(Answer { rows: Rows::RowCounts(rows), .. })
-                if rows.len() > 3 && source == Source::OfOlderRelease =>
-            {
-                Err(PortError::new(PortErrorKind::Unsupported, "no such query"))
-            }
-            _ => answer,
-        }
+        answer
     });
     (cluster.await, round_trips)
 }
 
 #[tokio::test(start_paused = true)]
-async fn ranges_are_counted_in_batches_if_the_source_can() {
-    for (source, expected) in [(Source::CountsBatches, 0..30), (Source::OfOlderRelease, 100..140)] {
-        let (cluster, round_trips) = far_from(&Plant::with_members(3).await, source).await;
+async fn ranges_are_counted_in_batches() {
+    let (cluster, round_trips) = far_from(&Plant::with_members(3).await).await;
 
-        let rows = cluster.compare_rows(ignore_progress).await.unwrap();
+    let rows = cluster.compare_rows(ignore_progress).await.unwrap();
 
-        assert!(rows.comparison.are_all_equal(), "{}", rows.comparison);
-        assert!(expected.contains(&round_trips.load(Ordering::Relaxed)), "{round_trips:?}");
-    }
+    assert!(rows.comparison.are_all_equal(), "{}", rows.comparison);
+    assert!(round_trips.load(Ordering::Relaxed) < 30, "{round_trips:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn plan_of_a_repair_finds_each_replica_of_a_short_survivor() {
     let plant = Plant::with_members(3).await;
-    let (cluster, _) = far_from(&plant, Source::CountsBatches).await;
+    let (cluster, _) = far_from(&plant).await;
     plant.lose_rows(NodeId(2));
     plant.world.kill("n3");
     plant.world.advance(MINUTE);
@@ -67,7 +52,7 @@ async fn plan_of_a_repair_finds_each_replica_of_a_short_survivor() {
 #[tokio::test(start_paused = true)]
 async fn batch_crashes_only_one_of_two_torn_nodes() {
     let plant = Plant::with_members(5).await;
-    let (cluster, _) = far_from(&plant, Source::CountsBatches).await;
+    let (cluster, _) = far_from(&plant).await;
     // The first range is counted alone.
     let tear_two = |_, _| {
         plant.world.cluster().tear_files(NodeId(2));

@@ -435,21 +435,28 @@ async fn plan_of_a_repair_counts_only_one_range_if_counting_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_goes_unseen_if_the_release_or_the_source_cannot_count_rows() {
-    for (release, counting) in [("V3.0.0", Counting::Works), ("V3.2.1", Counting::IsUnsupported)] {
-        let plant =
-            Plant::on(World::started_with(Config::release(release), StartMode::MultiReplica, 3)).await;
-        plant.lose_rows(NodeId(3));
-        plant.counter.set(counting);
+async fn loss_goes_unseen_if_the_release_cannot_count_rows() {
+    let plant = Plant::on(World::started_with(Config::release("V3.0.0"), StartMode::MultiReplica, 3)).await;
+    plant.lose_rows(NodeId(3));
 
-        // The comparison does not claim that the replicas are equal.
-        let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
-        assert_eq!(rows.comparison.compared, 0);
-        assert!(!rows.comparison.are_all_equal());
+    // The comparison does not claim that the replicas are equal.
+    let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
+    assert_eq!(rows.comparison.compared, 0);
+    assert!(!rows.comparison.are_all_equal());
 
-        // Nor has it found a loss, so a scale-out runs.
-        plant.start(Change::add(["n9"]).await_balance(false)).await.wait().await.unwrap();
-    }
+    // Nor has it found a loss, so a scale-out runs.
+    plant.start(Change::add(["n9"]).await_balance(false)).await.wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_that_does_not_count_rows_lets_no_node_join() {
+    let plant = Plant::with_members(3).await;
+    plant.counter.set(Counting::IsUnsupported);
+
+    let stopped = plant.start(Change::add(["n9"])).await.wait().await.unwrap_err();
+
+    assert!(stopped.to_string().contains("no such query"), "{stopped}");
+    assert_eq!(plant.cluster.status().await.unwrap().members, 3);
 }
 
 /// Returns three members. A large table makes n3 slow to catch up after a restart.

@@ -61,7 +61,7 @@ async fn yes_needs_a_comparison_of_all_ranges() {
     for (counting, expected) in [
         (Counting::Fails, (false, json!([]))),
         (Counting::FailsAfter(RANGES - 1), (false, json!([]))),
-        (Counting::IsUnsupported, (false, json!(["rows"]))),
+        (Counting::IsUnsupported, (false, json!([]))),
         (Counting::Works, (true, json!([]))),
     ] {
         plant.counter.set(counting);
@@ -116,7 +116,10 @@ async fn rows_are_counted_after_a_skipped_count_only_if_the_request_says_so() {
 }
 
 async fn plant_with_n3_removed_by_hand(is_graceful: bool) -> Plant {
-    let plant = Plant::with_members(4).await;
+    remove_n3_by_hand(Plant::with_members(4).await, is_graceful)
+}
+
+fn remove_n3_by_hand(plant: Plant, is_graceful: bool) -> Plant {
     if is_graceful {
         assert!(plant.world.cluster().stop_node(&SimHost::numbered(3).address));
     } else {
@@ -188,8 +191,9 @@ async fn repair_that_has_found_short_replicas_needs_equal_ones_and_an_acceptance
 
 #[tokio::test(start_paused = true)]
 async fn plan_does_not_delete_the_store_of_a_lost_node_if_rows_can_never_be_compared() {
-    let plant = plant_with_n3_removed_by_hand(false).await;
-    plant.counter.set(Counting::IsUnsupported);
+    let world = World::started_with(Config::release("V3.0.0"), StartMode::MultiReplica, 4);
+    let plant = remove_n3_by_hand(Plant::on(world).await, false);
+    assert_eq!(ask_about_n3(&plant).await, (false, json!(["rows"])));
 
     let refusal = plant.cluster.plan(Change::add(["n3"]).old_data(OldData::Delete)).await.unwrap_err();
 

@@ -105,8 +105,8 @@ impl<'a> Rig<'a> {
 
     /// Returns the uncompressed bytes in the newest store.
     pub(super) async fn bytes_on_last(&self) -> Result<Option<u64>, Failure> {
-        let sizes = self.cluster.details(&self.cluster.observe().await?).await.sizes;
-        Ok(sizes.and_then(|sizes| sizes.known()?.iter().max_by_key(|row| row.store_id)?.logical_bytes))
+        let sizes = self.cluster.details(&self.cluster.observe().await?).await.queried.sizes;
+        Ok(sizes.known().and_then(|sizes| sizes.iter().max_by_key(|row| row.store_id)?.logical_bytes))
     }
 
     /// Resets the cluster for the next measurement: restarts the members from the saved copy of their stores,

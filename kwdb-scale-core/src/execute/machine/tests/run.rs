@@ -8,7 +8,7 @@ use jiff::SignedDuration;
 use super::store::{Store, Trouble};
 use super::world::{Queue, World, address, host};
 use crate::assess::run_checks;
-use crate::details::Details;
+use crate::details::QueriedFacts;
 use crate::execute::event::{Look, Order};
 use crate::execute::machine::{Input, Machine, Output, Sleep};
 use crate::execute::{Act, ActResult, Cancel, End, Ledger, Progress, Record, StopReason};
@@ -387,7 +387,7 @@ impl Run {
         };
 
         let obs = self.machine.observation(&looked);
-        let details = Details::build(&obs, &looked.replies);
+        let details = QueriedFacts::build(&obs, &looked.replies).into();
         let found =
             run_checks(checks.when, &obs, &details, &checks.request, &self.machine.ledger().plan.policy);
         self.report(Input::Checked(looked, Box::new((obs, found))));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::details::Details;
+use crate::details::{Details, QueriedFacts};
 use crate::execute::event::{Look, Looked, Nudge, Nudged, Order};
 use crate::execute::{Act, ActResult};
 use crate::fact::Fact;
@@ -587,11 +587,13 @@ pub(crate) fn make_plan_with(options: Options, world: &World, operation: Goal) -
 
     let flags =
         observation.nodes.keys().map(|node| StartFlagsRow::new(*node, Fact::Known(SharedFlags::default())));
-    let details = Details {
-        start_flags: Some(Fact::Known(flags.collect())),
-        streams: Some(Fact::Known(Vec::new())),
-        ..Details::default()
+    let queried = QueriedFacts {
+        start_flags: Fact::Known(flags.collect()),
+        streams: Fact::Known(Vec::new()),
+        sizes: Fact::Known(Vec::new()),
+        connections: Fact::Known(Vec::new()),
     };
+    let details = Details::from(queried);
     plan_with(&observation, &details, &request, &policy).unwrap_or_else(|refusal| {
         panic!("{}", refusal.reasons().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
     })

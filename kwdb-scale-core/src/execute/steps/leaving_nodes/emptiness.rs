@@ -280,7 +280,7 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
 /// not of their files. Returns `None` if this poll has not read the sizes.
 fn logical_bytes_left(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<Logical> {
     let rows = listed_moves(ctx.looked)?;
-    let sizes = ctx.details().sizes?.known()?.clone();
+    let sizes = ctx.queried().sizes.known()?.clone();
     let mut logical = Logical::sum(rows, |range| {
         range.replicas.iter().filter(|store| stores.contains(store)).count() as f64
     })?;

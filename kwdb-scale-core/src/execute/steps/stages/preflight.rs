@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::rows;
 use crate::assess::{Finding, Membership, When, copies_series};
 use crate::comparison;
-use crate::details::Details;
+use crate::details::QueriedFacts;
 use crate::execute::event::Look;
 use crate::execute::state::{Occasion, State};
 use crate::execute::steps::clear_data::Attempt;
@@ -58,7 +58,7 @@ pub(in crate::execute) fn checks(state: &State) -> Checks {
 }
 
 pub(in crate::execute) fn build_poll(state: &State, checks: Checks, at: Timestamp) -> Look {
-    let first = [full_survey(), Details::QUERIES.into()].concat();
+    let first = [full_survey(), QueriedFacts::QUERIES.into()].concat();
     let mut look = crate::execute::steps::vocabulary::view::poll_gateways(state, at, &first, &view_survey());
     let plan = &state.ledger.plan;
     look.hosts = hosts_to_inspect(plan);

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::names::{name, names, short_name, verb};
 use crate::assess::Assessment;
-use crate::details::Details;
+use crate::details::QueriedFacts;
 use crate::execute::event::{Looked, Progress, WaitReason};
 use crate::execute::moves::requests::Sender;
 use crate::execute::state::{Occasion, State};
@@ -86,8 +86,8 @@ impl Ctx<'_> {
         self.state.ledger.plan.clone()
     }
 
-    pub(in crate::execute) fn details(&self) -> Details {
-        Details::build(self.obs, &self.looked.replies)
+    pub(in crate::execute) fn queried(&self) -> QueriedFacts {
+        QueriedFacts::build(self.obs, &self.looked.replies)
     }
 
     /// Returns the time at which this run entered the current step.

@@ -17,7 +17,7 @@ const MARGIN: SignedDuration = SignedDuration::from_mins(1);
 pub(in crate::execute) fn block_if_enabled(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let ledger = &ctx.state.ledger;
     let is_ignored = ignores_streams(&ledger.plan.request.operation, ledger.accepted());
-    let enabled = match ctx.details().streams? {
+    let enabled = match ctx.queried().streams {
         Fact::Known(streams) => enabled_streams(&streams),
         Fact::Unknown(_) if is_ignored => None,
         Fact::Unknown(why) => {
@@ -44,7 +44,7 @@ pub(in crate::execute) fn block_if_enabled(ctx: &mut Ctx<'_>) -> Option<Verdict>
 /// Records the streams that this poll has read, if they changed. A stream keeps the gap that it had when it
 /// was first seen.
 pub(in crate::execute) fn record_gaps(ctx: &mut Ctx<'_>) {
-    let Some(Fact::Known(streams)) = ctx.details().streams else { return };
+    let Fact::Known(streams) = ctx.queried().streams else { return };
     let known = &ctx.state.ledger.stream_gaps;
 
     let mut gaps = Vec::new();
