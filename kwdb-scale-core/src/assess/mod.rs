@@ -28,13 +28,13 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use batches::{AT_ONCE_CHECK, most_at_once};
 use checks::Subject;
+pub use checks::copies_series;
 pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, catalogue, risks};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
-    advise_longer_counts, advise_rewrite, balances_series, copies_series, enabled_streams, enables_unit,
-    flag_conflicts, ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off,
-    switches_repair_on,
+    advise_longer_counts, advise_rewrite, balances_series, enabled_streams, enables_unit, flag_conflicts,
+    ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;
@@ -177,6 +177,16 @@ pub fn assess_with(obs: &Observation, details: &Details, request: &Request, poli
 /// They need no facts about hosts.
 pub fn check_configuration(obs: &Observation, details: &Details, request: &Request) -> Vec<Finding> {
     run_checks(When::Status, obs, details, request, &Policy::default()).findings
+}
+
+/// Turns the warnings of the `refused` checks into refusals, and puts the most severe findings first.
+pub fn refuse_warnings(findings: &mut [Finding], refused: &[String]) {
+    for finding in findings.iter_mut() {
+        if finding.severity == Severity::Warn && refused.contains(&finding.check) {
+            finding.severity = Severity::Refuse;
+        }
+    }
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
 }
 
 pub(crate) fn run_checks(

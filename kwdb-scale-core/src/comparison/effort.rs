@@ -27,7 +27,8 @@ pub enum Effort {
 }
 
 impl Effort {
-    pub(crate) fn for_plan(request: &Request) -> Self {
+    /// Returns the effort with which a plan for `request` compares the rows.
+    pub fn for_plan(request: &Request) -> Self {
         if request.operation.is_repair() {
             Self::BeforeRepair
         } else if request.takes_over() {

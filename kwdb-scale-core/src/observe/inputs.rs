@@ -1,7 +1,6 @@
 //! Gathers the inputs of checks. Planning and operations both use this module, so that they check the same
 //! facts.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
@@ -10,13 +9,13 @@ use async_trait::async_trait;
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::{ObserveOptions, observe_details, observe_hosts};
-use crate::assess::{Assessment, Finding, Input, Severity, When, copies_series, for_observation, run_checks};
-use crate::comparison::{CRASH_CHECK, Comparison, Crash, Effort};
+use super::{ObserveOptions, observe_hosts};
+use crate::assess::{Assessment, Finding, Input, When, for_observation, refuse_warnings, run_checks};
+use crate::comparison::Comparison;
 use crate::details::{Details, QueriedFacts};
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply};
-use crate::plan::{gateways, plan_assessed};
+use crate::plan::gateways;
 use crate::policy::Policy;
 use crate::ports::{PortErrorKind, Ports, StopNode};
 use crate::request::{Finish, Request};
@@ -44,7 +43,7 @@ impl Checks {
     }
 }
 
-/// The inputs that only the caller has.
+/// The inputs of checks that only the caller of a running operation has.
 #[async_trait]
 pub trait Caller: Send + Sync {
     /// Adds the caller's configuration and journals.
@@ -53,42 +52,29 @@ pub trait Caller: Send + Sync {
     /// Runs the caller's own checks.
     async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding>;
 
-    /// Compares the rows of time-series replicas for a plan, or returns the result of an earlier attempt at
-    /// that plan.
-    async fn compare_rows(&self, _observation: &Observation, _effort: Effort) -> Option<Comparison> {
-        None
-    }
-
-    /// Returns the members that a count of an earlier operation has crashed, unless a person has allowed another.
-    async fn earlier_crashes(&self, _observation: &Observation) -> Vec<Crash> {
-        Vec::new()
-    }
+    /// Returns the names of the checks whose warnings the caller treats as refusals.
+    fn refused_checks(&self) -> &[String];
 
     /// Learns the result of an operation's comparison, which decides whether it may copy ranges.
-    fn note_comparison(&self, _comparison: &Comparison) {}
-
-    /// Returns `true` if the caller treats a warning of this check as a refusal.
-    fn refuses(&self, check: &str) -> bool;
+    fn note_comparison(&self, comparison: &Comparison);
 }
 
-/// Runs the checks that precede a plan for `request`. First reads what they need beyond `observation`, such
-/// as the cluster's `Details`.
+/// Runs the checks that precede a plan for `request`. Unless they refuse, also makes a dry run of the nodes' stops, and
+/// adds its errors to `details`.
 pub async fn check_for_plan(
     ports: &Ports,
     observation: &Observation,
+    details: &mut Details,
     request: &Request,
     policy: &Policy,
-    caller: &dyn Caller,
 ) -> Assessment {
-    let request = for_observation(request, observation).into_owned();
-    let checks = Checks::new(When::Plan, request);
-    let details = observe_details(&*ports.facts, observation).await;
-    gather_and_check(ports, observation, details, &checks, policy, Some(caller)).await
+    let request = for_observation(request, observation);
+    check_and_try_stops(When::Plan, ports, observation, details, &request, policy).await
 }
 
 /// Runs the checks during an operation. If they need the hosts and the CA, first adds those to the
 /// `observation`, which a poll has read by SQL. `replies` must include the answers to the queries of
-/// [`Details`].
+/// [`QueriedFacts`].
 pub(crate) async fn check_in_poll(
     ports: &Ports,
     observation: &mut Observation,
@@ -97,38 +83,19 @@ pub(crate) async fn check_in_poll(
     policy: &Policy,
     caller: Option<&dyn Caller>,
 ) -> Assessment {
-    if Input::Hosts.is_needed(checks.when) {
+    let when = checks.when;
+    let request = &checks.request;
+
+    if Input::Hosts.is_needed(when) {
         let options = ObserveOptions {
-            request: Some(checks.request.clone()),
+            request: Some(request.clone()),
             certificates: ports.certificates.clone(),
             ..ObserveOptions::default()
         };
         observe_hosts(observation, Some(&*ports.lifecycle), &options, Some(&*ports.clock)).await;
     }
-    gather_and_check(
-        ports,
-        observation,
-        QueriedFacts::build(observation, replies).into(),
-        checks,
-        policy,
-        caller,
-    )
-    .await
-}
 
-/// Runs the checks that are due, and those of the caller. Unless they refuse, gathers two slow inputs where
-/// needed, and checks again: a dry run of the nodes' stops, and a comparison of the replicas' rows.
-async fn gather_and_check(
-    ports: &Ports,
-    observation: &Observation,
-    mut details: Details,
-    checks: &Checks,
-    policy: &Policy,
-    caller: Option<&dyn Caller>,
-) -> Assessment {
-    let when = checks.when;
-    let request = &checks.request;
-
+    let mut details = Details::from(QueriedFacts::build(observation, replies));
     details.journals.stopped.clone_from(&checks.stopped);
     details.rows.clone_from(&checks.rows);
     if let Some(caller) = caller
@@ -136,61 +103,37 @@ async fn gather_and_check(
     {
         caller.add_details(observation, &mut details).await;
     }
-    let mut assessment = run_checks(when, observation, &details, request, policy);
 
-    // The dry run executes commands on hosts, and after another refusal its errors would add nothing.
-    if Input::StopTrial.is_needed(when) && !assessment.refused() {
-        details.stop_errors = dry_run_stops(ports, observation, request, &assessment.change.remove).await;
-        if !details.stop_errors.is_empty() {
-            assessment = run_checks(when, observation, &details, request, policy);
+    let mut assessment = check_and_try_stops(when, ports, observation, &mut details, request, policy).await;
+    if let Some(caller) = caller {
+        if Input::Caller.is_needed(when) {
+            assessment.findings.extend(caller.check(observation, request).await);
         }
+        refuse_warnings(&mut assessment.findings, caller.refused_checks());
     }
-
-    let Some(caller) = caller else { return assessment };
-
-    let own_findings =
-        if Input::Caller.is_needed(when) { caller.check(observation, request).await } else { Vec::new() };
-    let judged = with_rules_of(caller, &own_findings, assessment.clone());
-
-    // An operation compares the rows between its polls.
-    if when != When::Plan || !copies_series(observation, &assessment.change) {
-        return judged;
-    }
-
-    // A count can crash a damaged node, so risk that only for a change that could begin.
-    let is_refused = if request.operation.is_repair() {
-        plan_assessed(observation, judged.clone(), request, policy).is_err()
-    } else {
-        // A short replica withdraws a warning that the caller may refuse.
-        assessment.refused() || own_findings.iter().any(|finding| finding.severity == Severity::Refuse)
-    };
-    if is_refused {
-        return judged;
-    }
-
-    if !request.accepts(CRASH_CHECK) {
-        details.journals.earlier_crashes = caller.earlier_crashes(observation).await;
-    }
-    // A repair does not count the nodes that are gone.
-    if request.operation.is_repair() {
-        details.journals.earlier_crashes.retain(|crash| !assessment.change.remove.contains(&crash.node));
-    }
-    if details.journals.earlier_crashes.is_empty() {
-        details.rows = caller.compare_rows(observation, Effort::for_plan(request)).await;
-    }
-    with_rules_of(caller, &own_findings, run_checks(when, observation, &details, request, policy))
+    assessment
 }
 
-/// Adds the findings of the caller's checks, and turns the warnings that it does not accept into refusals.
-fn with_rules_of(caller: &dyn Caller, own_findings: &[Finding], mut assessment: Assessment) -> Assessment {
-    assessment.findings.extend_from_slice(own_findings);
-    for finding in &mut assessment.findings {
-        if finding.severity == Severity::Warn && caller.refuses(&finding.check) {
-            finding.severity = Severity::Refuse;
-        }
+async fn check_and_try_stops(
+    when: When,
+    ports: &Ports,
+    observation: &Observation,
+    details: &mut Details,
+    request: &Request,
+    policy: &Policy,
+) -> Assessment {
+    let assessment = run_checks(when, observation, details, request, policy);
+
+    // The dry run executes commands on hosts, and after another refusal its errors would add nothing.
+    if !Input::StopTrial.is_needed(when) || assessment.refused() {
+        return assessment;
     }
-    assessment.findings.sort_by_key(|finding| Reverse(finding.severity));
-    assessment
+
+    details.stop_errors = dry_run_stops(ports, observation, request, &assessment.change.remove).await;
+    if details.stop_errors.is_empty() {
+        return assessment;
+    }
+    run_checks(when, observation, details, request, policy)
 }
 
 /// Runs the read-only part of the stop of each live node in `leaving`, and returns the errors.

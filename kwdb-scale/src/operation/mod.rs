@@ -10,6 +10,7 @@ mod resume;
 mod pause;
 
 mod close;
+mod launch;
 mod leftovers;
 mod recommission;
 

@@ -14,10 +14,11 @@ use kwdb_scale_core::request::{NodeRef, STREAMS_RISK};
 use kwdb_scale_local::operator;
 
 use super::handle::Operation;
+use super::launch::OwnChecks;
 use super::lock::HeldLock;
 use super::lost::check_gone;
 use super::spawn::Run;
-use super::start::{Configuration, OwnChecks};
+use super::start::Configuration;
 use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::assess::{Finding, Severity, refuse_warnings};
 use kwdb_scale_core::cure::Cure;
-use kwdb_scale_core::execute::{Launch, Operation as CoreOperation, Progress};
+use kwdb_scale_core::execute::{Operation as CoreOperation, Progress};
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observe::Awaited;
-use kwdb_scale_core::plan::{Plan, Refusal, Start, Step};
+use kwdb_scale_core::plan::{Refusal, Start, Step};
 use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::ClusterId;
@@ -18,6 +18,7 @@ use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
 
 use super::handle::Operation;
+use super::launch::OwnChecks;
 use super::lock::HeldLock;
 use super::spawn::Run;
 use crate::access::expected;
@@ -25,19 +26,12 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{self, History, Past};
 use crate::journals::damage_error;
-use crate::review::{CheckInputs, SharedRows};
 use crate::validate::validate_plan;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Configuration {
     Compare,
     Trust,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum OwnChecks {
-    HaveRun,
-    AreDue,
 }
 
 /// # Starting a change
@@ -157,20 +151,6 @@ impl Cluster {
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
     }
 
-    /// Returns the options that give a run of `plan` the hooks and the inputs of checks of this cluster.
-    pub(super) fn launch_of(&self, plan: &Plan, own_checks: OwnChecks) -> Launch {
-        let inputs = CheckInputs {
-            cluster: self.clone(),
-            runs_checks: own_checks == OwnChecks::AreDue,
-            joining: plan.change.add.clone(),
-            old_data: plan.request.options.old_data,
-            awaited: Awaited::default(),
-            rows: SharedRows::default(),
-        };
-        let hooks = self.0.extras.hooks.clone().map(|hooks| Arc::new(hooks) as _);
-        Launch { hooks, caller: Some(Arc::new(inputs)), ..Launch::default() }
-    }
-
     /// Checks whether a plan could be started now. Use it before you ask a person for confirmation.
     /// [`start`](Self::start) checks again.
     ///
@@ -286,7 +266,7 @@ impl Cluster {
         };
 
         findings.extend(self.compare_configuration(&observation, Some(request)).await);
-        self.escalate_warnings(&mut findings);
+        refuse_warnings(&mut findings, &self.0.extras.refuse);
         if findings.iter().any(|f| f.severity == Severity::Refuse) {
             return Err(Error::Refused(Refusal::of(findings, &observation, request)));
         }

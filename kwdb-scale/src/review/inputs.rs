@@ -2,85 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
-use kwdb_scale_core::assess::{Assessment, Finding, Severity, for_observation, resolve};
-use kwdb_scale_core::comparison::{Comparison, Crash, Effort};
+use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
-use kwdb_scale_core::observe::{Awaited, Caller, check_for_plan};
-use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, TS_REBALANCE, is_default};
 use kwdb_scale_core::ports::StoreContent;
 use kwdb_scale_core::request::{OldData, Request};
 use kwdb_scale_core::topology::{Address, HostName, NodeClass};
 
-use super::SharedRows;
-use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::extent::Extent;
 use crate::history::row_evidence::add_fuller_copies;
 use crate::history::{FinishedOperations, History, Past};
 use crate::journals::damage_error;
-
-/// Supplies these inputs to core.
-pub(crate) struct CheckInputs {
-    pub(crate) cluster: Cluster,
-    /// `false` if the caller's checks have just run. They may refuse while an operation is running, so they
-    /// are not repeated within it.
-    pub(crate) runs_checks: bool,
-    /// The hosts that the change adds.
-    pub(crate) joining: Vec<HostName>,
-    pub(crate) old_data: OldData,
-    /// The calls of the observation, if the caller has made it.
-    pub(crate) awaited: Awaited,
-    pub(crate) rows: SharedRows,
-}
-
-#[async_trait]
-impl Caller for CheckInputs {
-    /// Adds the inputs of the checks that the cluster itself cannot report.
-    async fn add_details(&self, observation: &Observation, details: &mut Details) {
-        self.cluster.add_own_details(observation, details).await;
-        details.transient_errors.extend(self.awaited.transient_errors());
-
-        if self.joining.iter().any(|host| has_old_data(observation, host)) {
-            // Only a deletion is worth the wait for all journals of a distant store.
-            let may_skip_old_journals = self.old_data != OldData::Delete && self.cluster.store().is_some();
-            let extent = if may_skip_old_journals { Extent::Newest } else { Extent::All };
-            self.cluster.read_removed_nodes(observation, details, extent).await;
-        }
-    }
-
-    async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
-        if self.runs_checks { self.cluster.run_custom_checks(observation, request).await } else { Vec::new() }
-    }
-
-    async fn compare_rows(&self, observation: &Observation, effort: Effort) -> Option<Comparison> {
-        if self.rows.needs_count() {
-            let earlier = self.rows.get();
-            let rows =
-                self.cluster.compare_rows_with(observation, effort, earlier.as_ref(), &mut |_, _| {}).await;
-            self.rows.set(Some(rows));
-        }
-        self.rows.get()
-    }
-
-    async fn earlier_crashes(&self, observation: &Observation) -> Vec<Crash> {
-        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
-        let history = self.cluster.read_recent_history().await.unwrap_or_default().only(cluster);
-        self.cluster.crashes_in(&history, Some(observation))
-    }
-
-    fn note_comparison(&self, comparison: &Comparison) {
-        self.cluster.0.doubted.learn_from(comparison);
-    }
-
-    fn refuses(&self, check: &str) -> bool {
-        self.cluster.0.extras.refuse.iter().any(|name| name == check)
-    }
-}
 
 fn has_old_data(observation: &Observation, host: &HostName) -> bool {
     let Some(Fact::Known(facts)) = observation.hosts.get(host) else {
@@ -90,37 +26,22 @@ fn has_old_data(observation: &Observation, host: &HostName) -> bool {
 }
 
 impl Cluster {
-    /// Runs all checks of planning on an observation that was made for the request.
-    pub(crate) async fn assess(
+    /// Adds what the configuration and the journals say about a change in which these hosts are `joining`.
+    pub(crate) async fn add_details_for_change(
         &self,
         observation: &Observation,
-        request: &Request,
-        awaited: Awaited,
-        rows: &SharedRows,
-    ) -> Assessment {
-        let request = &*for_observation(request, observation);
-        let (change, _) = resolve(observation, request);
-        let leaving = change.remove.into_iter().collect();
-        let gateways = gateways(observation, request, &leaving);
+        details: &mut Details,
+        joining: &[HostName],
+        old_data: OldData,
+    ) {
+        self.add_own_details(observation, details).await;
 
-        // The checks test stopping a node with the ports that an operation would use. An error in creating
-        // them can be ignored, because observing has already reported it.
-        let ports = if leaving.is_empty() || gateways.is_empty() || request.operation.is_repair() {
-            self.ports()
-        } else {
-            let expected = expected::by_observation(observation);
-            self.acting_ports(expected, &gateways, no_journal()).await.unwrap_or_else(|_| self.ports())
-        };
-
-        let caller = CheckInputs {
-            cluster: self.clone(),
-            runs_checks: true,
-            joining: change.add,
-            old_data: request.options.old_data,
-            awaited,
-            rows: rows.clone(),
-        };
-        check_for_plan(&ports, observation, request, self.policy(), &caller).await
+        if joining.iter().any(|host| has_old_data(observation, host)) {
+            // Only a deletion is worth the wait for all journals of a distant store.
+            let may_skip_old_journals = old_data != OldData::Delete && self.store().is_some();
+            let extent = if may_skip_old_journals { Extent::Newest } else { Extent::All };
+            self.read_removed_nodes(observation, details, extent).await;
+        }
     }
 
     /// Adds the details that come from the configuration and the recent journals.
@@ -242,13 +163,5 @@ impl Cluster {
             }
         }
         findings
-    }
-
-    pub(crate) fn escalate_warnings(&self, findings: &mut [Finding]) {
-        for finding in findings {
-            if finding.severity == Severity::Warn && self.0.extras.refuse.contains(&finding.check) {
-                finding.severity = Severity::Refuse;
-            }
-        }
     }
 }

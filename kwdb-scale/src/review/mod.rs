@@ -1,5 +1,6 @@
 //! Checks and plans changes.
 
+mod checks;
 mod configuration;
 mod first;
 mod forecast;
@@ -26,7 +27,6 @@ use crate::error::Error;
 use crate::history::Past;
 use crate::validate::{must_be_acceptable, validate_plan};
 
-pub(crate) use inputs::CheckInputs;
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
 pub(crate) use shared_rows::SharedRows;

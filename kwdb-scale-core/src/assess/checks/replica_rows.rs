@@ -26,7 +26,7 @@ const START_MEMBERS: &str =
     "first start the members that are down, because they may have the best copy, and compare again";
 
 /// Returns `true` if a change can make KWDB copy a time-series range.
-pub(crate) fn copies_series(obs: &Observation, change: &Membership) -> bool {
+pub fn copies_series(obs: &Observation, change: &Membership) -> bool {
     if obs.start_mode() == Fact::Known(StartMode::SingleReplica) {
         return false;
     }
