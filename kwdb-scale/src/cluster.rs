@@ -16,8 +16,7 @@ use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::{ExpectedCluster, KwbaseHost};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::{
-    Awaited, ObserveError, ObserveOptions, SeedRules, observe_by_sql, observe_details, observe_hosts,
-    observe_id, observe_nodes,
+    Awaited, ObserveError, ObserveOptions, Observer, SeedRules, observe_details, observe_hosts,
 };
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
@@ -191,7 +190,7 @@ impl Cluster {
     fn read_id(&self) -> BoxFuture<'_, Result<ClusterId, Error>> {
         Box::pin(async move {
             let ports = self.ports();
-            let id = observe_id(&*ports.facts, &self.seed_rules(&ports).await).await;
+            let id = Observer::new(&*ports.facts, &self.seed_rules(&ports).await).cluster_id().await;
             let id = id.map_err(|error| self.unreadable(error.kind(), error.chain()))?;
             self.0.ownership.evidence().note_answer(&id);
             Ok(id)
@@ -239,11 +238,8 @@ impl Cluster {
     /// Reads only the nodes and their stores, which costs little even if the cluster has many ranges.
     pub(crate) async fn observe_nodes(&self) -> Result<Observation, Error> {
         let ports = self.ports();
-        self.await_observation(
-            observe_nodes(&*ports.facts, &self.seed_rules(&ports).await),
-            &Awaited::default(),
-        )
-        .await
+        let rules = self.seed_rules(&ports).await;
+        self.await_observation(Observer::new(&*ports.facts, &rules).nodes(), &Awaited::default()).await
     }
 
     /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
@@ -308,7 +304,7 @@ impl Cluster {
 
         let rules = self.seed_rules(&ports).await;
         let observing = async {
-            let mut observation = observe_by_sql(&*ports.facts, &rules, &options).await?;
+            let mut observation = Observer::new(&*ports.facts, &rules).cluster(&options).await?;
             let lifecycle = match request {
                 Some(request) => self.ports_in(expected::by_request(&observation, request)).lifecycle,
                 None => ports.lifecycle.clone(),

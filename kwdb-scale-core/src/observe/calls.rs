@@ -8,7 +8,7 @@ use jiff::SignedDuration;
 use crate::fact::Fact;
 use crate::observation::Reply;
 use crate::ports::distance::unless_silent_on;
-use crate::ports::{AuthorityFacts, CertificateControl, Clock, PortError, PortErrorKind};
+use crate::ports::{AuthorityFacts, CertificateControl, Clock, FactSource, PortError, PortErrorKind};
 use crate::rows::{Answer, Query};
 use crate::topology::{Address, HostName};
 
@@ -37,6 +37,11 @@ pub(crate) fn reply_if_supported(
 
     let result = result.map_err(|e| with_address(&e.chain(), gateway));
     Some(Reply { gateway: gateway.clone(), query: query.clone(), result })
+}
+
+pub(super) async fn fetch_reply(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {
+    let result = facts.fetch(gateway, &query).await.map_err(|e| format!("{gateway}: {}", e.chain()));
+    Reply { gateway: gateway.clone(), query, result }
 }
 
 /// Returns the query that is needed to interpret the replies of one gateway, if there is one.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kwdb_scale::core::observe::{ObserveError, ObserveOptions, SeedRules, observe_through};
-use kwdb_scale::core::ports::{FactSource, MockFactSource, NodeLifecycle, PortError, PortErrorKind};
+use kwdb_scale::core::observe::{ObserveError, ObserveOptions, Observer, SeedRules};
+use kwdb_scale::core::ports::{FactSource, MockFactSource, PortError, PortErrorKind};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Link, SimHost, World};
 use kwdb_scale::{Address, Change, Cluster, async_trait};
@@ -15,8 +15,6 @@ use tokio::sync::OnceCell;
 
 const ERROR_OF_A_SEED: &str = "it fails (mend it)";
 const ADVICE_OF_A_SEED: &str = "(mend it)";
-
-const NO_ACCESS_TO_HOSTS: Option<&dyn NodeLifecycle> = None;
 
 #[tokio::test(start_paused = true)]
 async fn silent_seeds_are_not_awaited() {
@@ -78,8 +76,7 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let rules =
         SeedRules { cluster_id: None, clock: Some(Arc::new(SystemClock::new())), ..SeedRules::default() };
 
-    let observation =
-        observe_through(&facts, &rules, NO_ACCESS_TO_HOSTS, &ObserveOptions::default()).await.unwrap();
+    let observation = Observer::new(&facts, &rules).cluster(&ObserveOptions::default()).await.unwrap();
     assert_eq!(observation.other_views.len(), 2, "one view of each member except the gateway");
     assert_eq!(facts.logins.into_inner(), 3, "one login for each member");
 }
@@ -93,7 +90,7 @@ async fn observe_through_seeds_that_fail_with(kinds: &[PortErrorKind]) -> Observ
         .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), ERROR_OF_A_SEED)));
 
     let rules = SeedRules { cluster_id: Some("ours".into()), clock: None, ..SeedRules::default() };
-    observe_through(&facts, &rules, NO_ACCESS_TO_HOSTS, &ObserveOptions::default()).await.unwrap_err()
+    Observer::new(&facts, &rules).cluster(&ObserveOptions::default()).await.unwrap_err()
 }
 
 #[tokio::test]

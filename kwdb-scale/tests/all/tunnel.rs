@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::core::observe::{ObserveOptions, SeedRules, observe_by_sql, observe_id};
+use kwdb_scale::core::observe::{ObserveOptions, Observer, SeedRules};
 use kwdb_scale::core::ports::{FactSource, PortError};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::core::topology::{ClusterId, StartMode};
@@ -41,8 +41,8 @@ impl Sites {
 
     /// Returns the cluster that answers, by each of the two ways to ask.
     async fn find_cluster(&self) -> [ClusterId; 2] {
-        let id = observe_id(self, &rules()).await.unwrap();
-        let observation = observe_by_sql(self, &rules(), &ObserveOptions::default()).await.unwrap();
+        let id = Observer::new(self, &rules()).cluster_id().await.unwrap();
+        let observation = Observer::new(self, &rules()).cluster(&ObserveOptions::default()).await.unwrap();
         [id, observation.cluster_id.known().unwrap().clone()]
     }
 }
@@ -87,6 +87,6 @@ async fn silent_hosts_are_not_awaited_once_the_tunnel_has_failed() {
     sites.south.kill("n1");
 
     let began = tokio::time::Instant::now();
-    assert_eq!(observe_id(&sites, &rules()).await.unwrap(), "north".into());
+    assert_eq!(Observer::new(&sites, &rules()).cluster_id().await.unwrap(), "north".into());
     assert!(began.elapsed() < QUERY_DEADLINE, "{:?}", began.elapsed());
 }
