@@ -2,13 +2,10 @@
 
 use std::num::NonZeroU32;
 
-use serde::{Deserialize, Serialize};
-
 use crate::request::{
     Certificates, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, Request,
     ShortReplicas, Streams,
 };
-use crate::stored::StoredChange;
 use crate::topology::HostName;
 
 /// A requested membership change. Nodes are identified by host name or by id.
@@ -22,8 +19,7 @@ use crate::topology::HostName;
 /// assert_ne!(swap, bury);
 /// # let _ = grow;
 /// ```
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(from = "StoredChange", into = "StoredChange")]
+#[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
 pub struct Change {
     pub(crate) goal: Goal,
@@ -271,18 +267,5 @@ impl From<Goal> for Change {
 impl From<&Request> for Change {
     fn from(request: &Request) -> Self {
         Self { goal: request.operation.clone(), options: request.options.clone() }
-    }
-}
-
-impl From<StoredChange> for Change {
-    fn from(stored: StoredChange) -> Self {
-        let (goal, options) = stored.into_parts();
-        Self { goal, options }
-    }
-}
-
-impl From<Change> for StoredChange {
-    fn from(change: Change) -> Self {
-        Self::new(change.goal, change.options)
     }
 }

@@ -13,7 +13,6 @@ mod stream_gap;
 pub(crate) use retreats::Retreats;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
 pub(crate) use ledger::HookRun;
 pub use ledger::{Ledger, OutOfOrder, SavedSetting};
@@ -26,14 +25,13 @@ use crate::canonical;
 pub const SCHEMA: &str = "kwdb-scale.journal/v1";
 
 /// One record, numbered from 1.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct JournalRecord {
     /// Position in the journal, from 1 without gaps.
     pub seq: u64,
     /// Time of the record, on the executor's clock.
     pub at: Timestamp,
     /// The content.
-    #[serde(with = "crate::stored::record")]
     pub record: Record,
 }
 

@@ -4,8 +4,7 @@
 //! apart from new fields that are omitted while they have their default.
 
 mod advice;
-pub(crate) mod record;
+mod record;
 mod request;
 
 pub use advice::is_generic_advice;
-pub(crate) use request::StoredChange;

@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::change::Change;
 use crate::hook::Hook;
 use crate::request::{
     Certificates, Finish, Goal, Install, Inventory, NodeRef, OldData, Options, Pace, Rate, Redistribution,
@@ -14,7 +15,7 @@ use crate::topology::HostName;
 
 /// A goal and its options, in the form that they have in JSON.
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct StoredChange {
+struct StoredChange {
     goal: StoredGoal,
     #[serde(default)]
     options: OuterOptions,
@@ -87,8 +88,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl StoredChange {
-    /// Creates the stored form.
-    pub(crate) fn new(goal: Goal, options: Options) -> Self {
+    fn new(goal: Goal, options: Options) -> Self {
         let (options, wrapped) = split(options);
 
         let mut goal = StoredGoal::from(goal);
@@ -98,10 +98,22 @@ impl StoredChange {
         Self { goal, options }
     }
 
-    /// Returns the goal and the options.
-    pub(crate) fn into_parts(self) -> (Goal, Options) {
+    fn into_parts(self) -> (Goal, Options) {
         let (goal, wrapped) = self.goal.unwrap_options();
         (goal, join(self.options, wrapped))
+    }
+}
+
+impl Serialize for Change {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        StoredChange::new(self.goal.clone(), self.options.clone()).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Change {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (goal, options) = StoredChange::deserialize(deserializer)?.into_parts();
+        Ok(Self { goal, options })
     }
 }
 
