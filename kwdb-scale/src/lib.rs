@@ -310,6 +310,10 @@ mod validate;
 pub mod guide {}
 
 pub use kwdb_scale_core as core;
+/// The journals and the lock of a [folder](ClusterBuilder::directory), and the reader of text files as people save them.
+pub mod files {
+    pub use kwdb_scale_local::{FileJournal, FileJournals, FileLock, read_text};
+}
 /// Simulated clusters in memory, on a virtual clock. Start with [`World`](sim::World).
 ///
 /// The crate `kwdb-scale-sim` also has the model behind it, labs of real processes, and contract tests for

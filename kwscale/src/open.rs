@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use kwdb_scale::files::FileJournals;
 use kwdb_scale::{Cluster, ClusterBuilder};
-use kwdb_scale_local::FileJournals;
 
 use crate::cli::Global;
 use crate::failure::Failure;

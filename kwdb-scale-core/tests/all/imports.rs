@@ -136,6 +136,21 @@ fn planning_of_the_library_imports_nothing_from_the_executor() {
 }
 
 #[test]
+fn program_imports_only_the_facade_outside_its_side_tools() {
+    const SIDE_TOOLS: [&str; 4] = ["exec", "exec_output", "lab", "bench"];
+    let is_side_tool = |path: &[String]| path.iter().any(|name| SIDE_TOOLS.contains(&name.as_str()));
+
+    // The nodes of a lab are this same program, so `main` calls the simulator's hook.
+    let imports_more = |text: &str| text.replace("kwdb_scale_sim::process::hook", "").contains("kwdb_scale_");
+    let importers = modules_of("kwscale").into_iter().filter(|(_, text)| imports_more(text));
+    let (side_tools, others): (Vec<_>, Vec<_>) =
+        importers.map(|(path, _)| path).partition(|path| is_side_tool(path));
+
+    assert!(!side_tools.is_empty(), "a known import was not found");
+    assert!(others.is_empty(), "{others:?}");
+}
+
+#[test]
 fn model_of_the_simulator_has_no_import_cycles() {
     let edges = imports(&modules_of("kwdb-scale-sim"), &["model".to_owned()]);
     // `links` is known to import `cluster`, which shows that the search for imports works.

@@ -7,8 +7,8 @@ use kwdb_scale::core::observation::Observation;
 use kwdb_scale::core::plan::PlanError;
 use kwdb_scale::core::schema::ReadError;
 use kwdb_scale::core::topology::PORT;
+use kwdb_scale::files::read_text;
 use kwdb_scale::{Change, Cluster, Cure, Error, Finding, Forecast, HostName, Plan, Review, ReviewRequest};
-use kwdb_scale_local::read_text;
 use serde::Serialize;
 
 use super::output_file::{must_be_new_output, write_atomically};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use kwdb_scale::core::execute::{Cancel, Ledger};
 use kwdb_scale::core::ports::Journal as _;
+use kwdb_scale::files::{FileJournal, FileLock};
 use kwdb_scale::{Cluster, Cure, History, Obstacle, Past, ResumeOptions, Risk};
-use kwdb_scale_local::{FileJournal, FileLock};
 
 use super::detach::{detach, leave_terminal};
 use super::running::{must_be_idle, open_with_journals, run_and_report};
