@@ -41,7 +41,7 @@ pub enum Sighting {
 /// The inspection of the host that is configured with `address`.
 #[derive(Clone, Copy, Debug)]
 pub struct Inspected<'a> {
-    /// What the host has reported.
+    /// The report of the host.
     pub facts: &'a HostFacts,
     /// The address of its node.
     pub address: &'a Address,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Node, Observation};
 use crate::request::Inventory;
-use crate::topology::{Address, HostName, NodeClass};
+use crate::topology::{Address, HostName, NodeClass, NodeId};
 
 /// A map between hosts and nodes.
 ///
@@ -44,6 +44,12 @@ impl<'a> HostMap<'a> {
         }
 
         self.hosts.get(address).copied()
+    }
+
+    /// Returns the host of each node that is not removed, and that has one.
+    pub fn hosts_by_node(&self) -> BTreeMap<NodeId, HostName> {
+        let nodes = self.observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
+        nodes.filter_map(|node| Some((node.id, self.host_of(node)?.clone()))).collect()
     }
 
     /// Returns the nodes of a host that are not removed, by id. More than one is a conflict.

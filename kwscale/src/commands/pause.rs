@@ -6,7 +6,6 @@ use std::time::Duration;
 use kwdb_scale::{Cluster, End, Past, StopReason, Why};
 
 use super::running;
-use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, open_with, operation_of, prepare_journal_dir};
@@ -26,7 +25,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
 
     let past = find_operation_to_pause(&overview.survey, args.journal.as_deref())?.clone();
     let plan = &past.ledger().plan;
-    must_be_pausable(plan)?;
+    kwdb_scale::Operation::may_suspend(plan)?;
 
     // In some plans, data moves even during a pause. For example, ranges that have dropped replicas copy them
     // back once the marks are cleared.

@@ -9,14 +9,11 @@ use crate::failure::Failure;
 use crate::terminal::Ui;
 use crate::when::clock;
 
-pub(super) fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {
-    Ok(kwdb_scale::Operation::may_suspend(plan)?)
-}
-
 /// Checks that the plan can be paused, and prints when `--until` will pause it.
 pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failure> {
     let Some(until) = args.until else { return Ok(()) };
-    must_be_pausable(plan)
+    kwdb_scale::Operation::may_suspend(plan)
+        .map_err(Failure::from)
         .map_err(|failure| Failure { message: format!("--until: {}", failure.message), ..failure })?;
 
     // Times are typed to the minute, so less than a minute ago is accepted. The background process of

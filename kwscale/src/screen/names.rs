@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kwdb_scale::core::observation::{HostMap, Observation};
 use kwdb_scale::core::request::Inventory;
-use kwdb_scale::{HostName, NodeClass, NodeId, Plan};
+use kwdb_scale::{HostName, NodeId, Plan};
 
 /// The configured host name of each node.
 #[derive(Debug, Default)]
@@ -19,9 +19,7 @@ impl Names {
     /// Maps the observed nodes to hosts. Skips removed nodes, because another node may now have their
     /// address.
     pub(crate) fn from_observation(observation: &Observation, inventory: &Inventory) -> Self {
-        let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
-        let map = HostMap::new(observation, inventory);
-        Self(nodes.filter_map(|node| Some((node.id, map.host_of(node)?.to_string()))).collect())
+        Self::from_hosts(&HostMap::new(observation, inventory).hosts_by_node())
     }
 
     pub(crate) fn from_hosts(hosts: &BTreeMap<NodeId, HostName>) -> Self {

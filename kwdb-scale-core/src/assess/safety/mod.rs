@@ -87,12 +87,7 @@ impl Answer {
 
     /// Adds the [`hosts`](Self::hosts).
     pub fn add_hosts(&mut self, observation: &Observation, inventory: &Inventory) {
-        let map = HostMap::new(observation, inventory);
-        for node in observation.nodes.values().filter(|node| node.class != NodeClass::Removed) {
-            if let Some(host) = map.host_of(node) {
-                self.hosts.insert(node.id, host.clone());
-            }
-        }
+        self.hosts.extend(HostMap::new(observation, inventory).hosts_by_node());
     }
 
     /// Lists a condition as [`untested`](Self::untested). Add an objection too, unless the request accepts it.

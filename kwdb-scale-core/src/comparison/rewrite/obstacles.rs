@@ -13,9 +13,9 @@ use crate::topology::{NodeClass, NodeId};
 pub struct Obstacle {
     /// The name of the check.
     pub check: &'static str,
-    /// What is wrong.
+    /// A description of the obstacle.
     pub message: String,
-    /// What a person should do.
+    /// The action that a person should take.
     pub cure: String,
 }
 

@@ -1,4 +1,4 @@
-//! What a run gets from its caller, beside its plan and its ports.
+//! The inputs that a run gets from its caller, beside its plan and its ports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub struct Launch {
     pub ceded_settings: Vec<String>,
 }
 
-/// Who resumes an operation, and for what. The journal records it before the run begins.
+/// The caller that resumes an operation, and its purpose. The journal records it before the run begins.
 #[derive(Clone, Debug)]
 pub struct Resumer {
     /// The name of the caller.
@@ -57,7 +57,7 @@ impl Resumer {
     }
 }
 
-/// What older operations have left to a run.
+/// The crashes, settings and unfinished work that older operations have left to a run.
 #[derive(Default)]
 pub struct Inheritance {
     /// The members that a count of another operation has crashed. The run counts nothing while one of them is a member.
