@@ -76,8 +76,8 @@ impl Cluster {
 
     /// Returns `false` for a running operation that is, or may be, of another cluster.
     pub(crate) async fn is_own_run(&self, running: &Snapshot) -> bool {
-        // Only its journal names the cluster of an older release's operation.
         if self.0.access.real().is_some() {
+            // The journal shows the machines of the operation, which tell whose its cluster is.
             let _ = self.0.ownership.read(&*self.0.journals, &running.id).await;
             if let Some(cluster) = self.cluster_of(running) {
                 return self.find_own(BTreeSet::from([cluster])).await.is_some();

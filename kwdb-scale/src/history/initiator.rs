@@ -2,7 +2,7 @@
 
 /// The beginning of a controller's name. The journal of a repair under this name proves a fence.
 pub(crate) const CONTROLLER: &str = "controller:";
-/// The same for a repair without a fence. Controllers before 0.1.5 take it for a person's.
+/// The same for a repair without a fence.
 pub(crate) const CONTROLLER_WITHOUT_FENCE: &str = "controller-unfenced:";
 
 pub(crate) fn is_controller(by: &str) -> bool {

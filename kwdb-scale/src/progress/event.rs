@@ -65,7 +65,7 @@ pub struct Snapshot {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<(u64, u64)>,
     /// The time at which a step last ended, data last moved or rows were last compared, or else its start.
-    /// `None` if an older release runs it.
+    /// `None` if its stored events do not have that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_progress: Option<Timestamp>,
     /// The estimated time until the replicas have moved, if known.
@@ -80,7 +80,7 @@ pub struct Snapshot {
     pub warnings: Vec<Warning>,
     /// Its result.
     pub end: Option<End>,
-    /// Its cluster. `None` if a release before 0.1.8 runs it.
+    /// Its cluster. `None` if its stored events do not name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<ClusterId>,
     /// The label of that cluster.

@@ -89,7 +89,7 @@ pub(crate) async fn status(
     let is_locked = holder.is_some();
     match (&overview.running, &holder) {
         (Some(_), _) => {}
-        // The lock is held without progress data: the operation has just begun, or an older version runs it.
+        // The lock is held without progress data, because the operation has just begun.
         (None, Some(holder)) => ui.show(format_args!("{holder}\n\n")),
         (None, None) => print_last(ui, &overview),
     }
