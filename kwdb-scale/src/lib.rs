@@ -340,10 +340,11 @@ pub use kwdb_scale_core::assess::{Finding, Risk, Severity, risks};
 pub use kwdb_scale_core::change::Change;
 pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, ShortReplica};
 pub use kwdb_scale_core::cure::Cure;
-pub use kwdb_scale_core::diagnosis::Diagnosis;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;
 pub use kwdb_scale_core::hook::{Hook, HookNode};
+pub use kwdb_scale_core::observation::diagnosis::Diagnosis;
+pub use kwdb_scale_core::observation::sighting::Sighting;
 pub use kwdb_scale_core::plan::{Plan, Refusal, Start};
 pub use kwdb_scale_core::ports::async_trait;
 pub use kwdb_scale_core::request::{
@@ -352,7 +353,6 @@ pub use kwdb_scale_core::request::{
 };
 pub use kwdb_scale_core::safety::{Answer, SharedMachine, Untested};
 pub use kwdb_scale_core::secret::Secret;
-pub use kwdb_scale_core::sighting::Sighting;
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::warning::{Warning, WarningKind};
 pub use kwdb_scale_core::words::in_words;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::layout::{Class, Factors, Layout, Member};
-use crate::health::needed;
 use crate::observation::Node;
+use crate::observation::health::needed;
 use crate::observation::zone::ZoneSet;
 use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{NodeId, StoreId};

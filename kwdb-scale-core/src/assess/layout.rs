@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::health::needed;
+use crate::observation::health::needed;
 use crate::observation::{Node, Observation};
 use crate::topology::{HostName, Locality, NodeId};
 

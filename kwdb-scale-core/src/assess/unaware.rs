@@ -4,9 +4,9 @@
 
 use super::Membership;
 use crate::fact::Fact;
-use crate::health::needed;
 use crate::observation::Observation;
 use crate::observation::gone::{barring_marks, is_dead_time_high, unaware};
+use crate::observation::health::needed;
 use crate::observation::zone::ZoneSet;
 use crate::topology::NodeId;
 

@@ -8,7 +8,7 @@ use crate::assess::{
 };
 use crate::comparison::series_ranges;
 use crate::fact::Fact;
-use crate::health::needed;
+use crate::observation::health::needed;
 use crate::observation::zone::ZoneSet;
 use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};

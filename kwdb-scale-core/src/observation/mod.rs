@@ -3,11 +3,15 @@
 //! [`Observation::build`] is the only conversion from rows to facts. SQL, the simulated cluster and recorded
 //! output all use it.
 
+pub mod diagnosis;
 pub(crate) mod gone;
+pub mod health;
 mod host_map;
 mod identity;
 mod means;
 pub(crate) mod roll_call;
+pub mod shrinking;
+pub mod sighting;
 pub(crate) mod volume;
 pub(crate) mod zone;
 

@@ -5,7 +5,7 @@ use crate::support;
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
-use kwdb_scale_core::health::{RangeHealth, page_health, range_health};
+use kwdb_scale_core::observation::health::{RangeHealth, page_health, range_health};
 use kwdb_scale_core::plan::Fingerprint;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Finish;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use kwdb_scale_core::cure::Cure;
-use kwdb_scale_core::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
+use kwdb_scale_core::observation::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::{Decision, Objection};

@@ -1,8 +1,8 @@
 //! Plans the repair of a lost node, and fences its machine.
 
 use kwdb_scale_core::change::Change;
-use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::observation::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::observation::{Mismatch, Observation};
 use kwdb_scale_core::observe::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::plan::Plan;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, join_all};
 use kwdb_scale_core::kwbase::ExpectedCluster;
+use kwdb_scale_core::observation::sighting::{Inspected, Sighting};
 use kwdb_scale_core::ports::distance::unless_silent_on;
 use kwdb_scale_core::ports::{HostFacts, PortError};
-use kwdb_scale_core::sighting::{Inspected, Sighting};
 use kwdb_scale_core::topology::{Address, HostName, NodeId};
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kwdb_scale_core::sighting::Sighting;
+use kwdb_scale_core::observation::sighting::Sighting;
 
 use super::{Outage, OutageAdvice, OutageHost};
 

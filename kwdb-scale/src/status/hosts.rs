@@ -4,7 +4,7 @@ use super::{NodeStatus, Status};
 use crate::cluster::Cluster;
 use futures_util::future::{Either, join_all, select};
 use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::diagnosis::{Clue, diagnose};
+use kwdb_scale_core::observation::diagnosis::{Clue, diagnose};
 use kwdb_scale_core::observation::{HostMap, Mismatch, Observation};
 use kwdb_scale_core::ports::distance::{unless_silent, unless_silent_on};
 use kwdb_scale_core::ports::{Gateway, HostFacts, ProcessState, StopNode};

@@ -8,8 +8,8 @@ use crate::progress::NOT_SHARED;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::SavedSetting;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observation::shrinking::shrinking;
 use kwdb_scale_core::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
-use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 impl Cluster {

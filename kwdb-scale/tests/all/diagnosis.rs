@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::controller::{Alert, Controller, Desired, Limits, Overview, Platform, Report};
-use kwdb_scale::core::diagnosis::{Clue, diagnose};
+use kwdb_scale::core::observation::diagnosis::{Clue, diagnose};
 use kwdb_scale::core::observation::{Observation, Reply, full_survey};
 use kwdb_scale::core::ports::{FactSource, Ports};
 use kwdb_scale::core::topology::StartMode;

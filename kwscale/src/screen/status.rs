@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale::core::diagnosis::{Adviser, group};
+use kwdb_scale::core::observation::diagnosis::{Adviser, group};
 use kwdb_scale::core::policy::{MIN_MEMBERS, is_default};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::core::version::Version;

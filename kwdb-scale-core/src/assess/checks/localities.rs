@@ -7,7 +7,7 @@ use crate::assess::candidate::Candidate;
 use crate::assess::layout::{Tier, common_tiers, majority_tiers};
 use crate::assess::{Context, Layout, Member, Severity};
 use crate::fact::Fact;
-use crate::health::needed;
+use crate::observation::health::needed;
 use crate::observation::zone::ZoneSet;
 use crate::observation::{Node, Observation};
 use crate::topology::{Locality, NodeClass, StoreId};

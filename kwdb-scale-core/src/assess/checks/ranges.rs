@@ -6,7 +6,7 @@ use super::subjects::{comma_separated, name};
 use super::{Cause, Check, InRepair, PAGE, Problem, Severities, Subject, truncated_list};
 use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
-use crate::health::{UnderReplicated, live_nodes, lost_stores, page_health, stale_status};
+use crate::observation::health::{UnderReplicated, live_nodes, lost_stores, page_health, stale_status};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};

@@ -13,8 +13,8 @@ use crate::comparison::{
     rule_that_keeps_duplicates, series_ranges,
 };
 use crate::fact::Fact;
-use crate::health::range_health;
 use crate::observation::Observation;
+use crate::observation::health::range_health;
 use crate::policy::{DEDUP_RULE, FOLLOWER_READS, MIN_MEMBERS, RANGE_CACHE, TS_REBALANCE, is_default};
 use crate::request::SHORT_REPLICAS_RISK;
 use crate::topology::{NodeClass, NodeId, StartMode, format_node_ids};

@@ -2,9 +2,9 @@
 
 use super::subjects::name;
 use crate::assess::Context;
-use crate::diagnosis::{Clue, Diagnosis, diagnose};
 use crate::fact::Fact;
 use crate::observation::Node;
+use crate::observation::diagnosis::{Clue, Diagnosis, diagnose};
 use crate::topology::HostName;
 
 pub(super) fn diagnosis_of(cx: &Context<'_>, node: &Node) -> Diagnosis {

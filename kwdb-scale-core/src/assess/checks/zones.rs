@@ -8,11 +8,11 @@ use super::{Cause, Check, InRepair, Input, PAGE, Problem, Severities, Subject, W
 use crate::assess::candidate::Candidate;
 use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
-use crate::health::{needed, tolerates};
 use crate::observation::Means;
+use crate::observation::health::{needed, tolerates};
+use crate::observation::shrinking::time_to_shrink;
 use crate::observation::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 use crate::rows::{RangeKind, RangeRow};
-use crate::shrinking::time_to_shrink;
 use crate::topology::{Locality, NodeClass};
 use crate::version::Version;
 

@@ -11,8 +11,8 @@ use crate::assess::checks::{FULL, REBALANCE_LIMIT, separate_disk_bytes, store_lo
 use crate::assess::layout::Class;
 use crate::assess::{Context, Data, Disk, Layout, Member};
 use crate::fact::Fact;
-use crate::health::needed;
 use crate::observation::Node;
+use crate::observation::health::needed;
 use crate::observation::zone::{ConstraintGroup, ZoneSet};
 use crate::rows::RangeRow;
 use crate::topology::{NodeId, StoreId};

@@ -8,13 +8,13 @@ use super::{Answer, Question, describe_class};
 use crate::assess::Retry;
 use crate::assess::streams::{enabled_streams, refused_stream_cure};
 use crate::details::Details;
-use crate::diagnosis::{Adviser, diagnose};
 use crate::fact::Fact;
+use crate::observation::diagnosis::{Adviser, diagnose};
 use crate::observation::gone::{is_down, time_until_dead};
+use crate::observation::shrinking::shrinking;
 use crate::observation::{Node, Observation};
 use crate::policy::{LOW_TIME_UNTIL_DEAD, TIME_UNTIL_DEAD};
 use crate::rows::RangeRow;
-use crate::shrinking::shrinking;
 use crate::topology::{NodeClass, NodeId, StoreId, format_node_ids};
 
 const MAX_LISTED_RANGES: usize = 10;

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use super::recovery::{Health, Recovering, Recovery};
 use super::sighting::{Sighting, Trouble};
 use crate::journal::{Act, Ledger};
+use crate::observation::shrinking::{Shrinking, ShrinkingRange};
 use crate::plan::Step;
-use crate::shrinking::{Shrinking, ShrinkingRange};
 use crate::topology::NodeId;
 
 /// The time at which the liveness of each remaining member expires.

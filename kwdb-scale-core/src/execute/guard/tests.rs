@@ -7,8 +7,8 @@ use super::recovery::Recovering;
 use super::sighting::LeavingNode;
 use super::{Health, Input, Marks, Phase, Recovery, Response, Sighting, Trouble};
 use crate::journal::Retreats;
+use crate::observation::shrinking::{Shrinking, ShrinkingRange};
 use crate::rows::RangeKind;
-use crate::shrinking::{Shrinking, ShrinkingRange};
 use crate::topology::{NodeId, RangeId};
 
 const MEMBER: NodeId = NodeId(1);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::assess::{Assessment, Severity};
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::health::needed;
+use kwdb_scale_core::observation::health::needed;
 use kwdb_scale_core::observation::{Observation, Reply};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{HostFacts, Means, StoreContent, StoreFacts};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Node;
+use kwdb_scale_core::observation::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, StartMode};
 
 use super::Situation;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::observation::Node;
+use kwdb_scale_core::observation::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::topology::NodeClass;
 
 use super::Situation;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale::async_trait;
 use kwdb_scale::controller::{Alert, Decision, Wait};
-use kwdb_scale::core::diagnosis::Diagnosis;
+use kwdb_scale::core::observation::diagnosis::Diagnosis;
 use kwdb_scale::core::ports::{Clock, Ports};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, Link, World};

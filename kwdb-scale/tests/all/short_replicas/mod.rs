@@ -21,9 +21,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kwdb_scale::core::observation::shrinking::shrinking;
 use kwdb_scale::core::ports::{FactSource, MockJournals, PortError, PortErrorKind, Ports};
 use kwdb_scale::core::rows::{Answer, Query, RangeKind, Rows};
-use kwdb_scale::core::shrinking::shrinking;
 use kwdb_scale::core::topology::{RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{

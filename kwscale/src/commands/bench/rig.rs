@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
 use kwdb_scale::core::fact::Fact;
-use kwdb_scale::core::health::range_health;
 use kwdb_scale::core::observation::Observation;
+use kwdb_scale::core::observation::health::range_health;
 use kwdb_scale::core::rows::{Query, RangeRow, Rows};
 use kwdb_scale::{Change, Cluster, Forecast, NodeClass, ReviewRequest};
 use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo};

@@ -1,6 +1,6 @@
 //! Mistakes that come from copying `cluster.toml` or a unit.
 
-use kwdb_scale_core::diagnosis::Diagnosis;
+use kwdb_scale_core::observation::diagnosis::Diagnosis;
 
 use super::{Fleet, Layout};
 use crate::support::{Case, Out, REFUSED};

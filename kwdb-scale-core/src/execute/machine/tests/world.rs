@@ -6,7 +6,7 @@ use crate::details::{Details, QueriedFacts};
 use crate::execute::event::{Look, Looked, Nudge, Nudged, Order};
 use crate::execute::{Act, ActResult};
 use crate::fact::Fact;
-use crate::health::needed;
+use crate::observation::health::needed;
 use crate::observation::{Observation, Reply, full_survey, view_survey};
 use crate::plan::{Plan, plan_with};
 use crate::policy::Policy;

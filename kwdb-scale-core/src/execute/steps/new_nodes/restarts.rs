@@ -1,12 +1,12 @@
 //! Watches new nodes for restarts. A node that crashes and is restarted before its liveness expires looks
 //! healthy in every poll.
 
-use crate::diagnosis::Diagnosis;
 use crate::execute::steps::vocabulary::names::name;
 use crate::execute::steps::vocabulary::sickness;
 use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::vocabulary::view::gateway_views;
 use crate::fact::Fact;
+use crate::observation::diagnosis::Diagnosis;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
 

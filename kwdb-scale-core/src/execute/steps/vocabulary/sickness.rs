@@ -2,7 +2,7 @@
 
 use super::names::name;
 use super::verdict::Ctx;
-use crate::diagnosis::{Adviser, Clue, Diagnosis, diagnose, group};
+use crate::observation::diagnosis::{Adviser, Clue, Diagnosis, diagnose, group};
 use crate::ports::ProcessState;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};

@@ -10,7 +10,7 @@ use super::verdict::Ctx;
 use crate::execute::event::{Look, Looked};
 use crate::execute::state::State;
 use crate::fact::Fact;
-use crate::health::{RangeHealth, UnderReplicated, range_health};
+use crate::observation::health::{RangeHealth, UnderReplicated, range_health};
 use crate::observation::roll_call::Role;
 use crate::observation::{Node, Observation, Reply};
 use crate::plan::Step;

@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use crate::diagnosis::Clue;
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, StoreFacts, Unit, same_path};
+use crate::observation::diagnosis::Clue;
 use crate::topology::{Address, ClusterId, is_wildcard_host, with_port};
 use crate::util::quote::quote;
 

@@ -9,8 +9,8 @@ use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
-use crate::health::needed;
 use crate::observation::Observation;
+use crate::observation::health::needed;
 use crate::observation::zone::ZoneSet;
 use crate::rows::RangeKind;
 use crate::topology::{NodeClass, RangeId, StartMode, StoreId};
@@ -70,7 +70,7 @@ pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried:
 /// unknown if the ranges, zones or marks are.
 ///
 /// ```
-/// # use kwdb_scale_core::{fact::Fact, observation::Observation, shrinking::shrinking};
+/// # use kwdb_scale_core::{fact::Fact, observation::{Observation, shrinking::shrinking}};
 /// /// Returns `true` if the decommission must be monitored.
 /// fn wants_a_watch(observation: &Observation) -> bool {
 ///     !matches!(shrinking(observation), Fact::Known(found) if found.ranges.is_empty())

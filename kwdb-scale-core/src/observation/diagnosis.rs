@@ -9,9 +9,9 @@ use std::fmt::Display;
 use serde::Serialize;
 
 use crate::fact::Fact;
-use crate::health::range_health;
 use crate::host_facts::{DirectoryUse, HostFacts};
 use crate::observation::gone::is_down;
+use crate::observation::health::range_health;
 use crate::observation::{Node, Observation};
 use crate::topology::{NodeClass, NodeId, StartMode};
 
@@ -97,7 +97,7 @@ impl Clue {
 /// is what the caller knows of the node's process or host.
 ///
 /// ```
-/// use kwdb_scale_core::{diagnosis::diagnose, observation::Observation};
+/// use kwdb_scale_core::observation::{Observation, diagnosis::diagnose};
 ///
 /// fn print_sick_nodes(observation: &Observation) {
 ///     for node in observation.nodes.keys() {
