@@ -118,7 +118,6 @@
 
 pub mod assess;
 pub mod canonical;
-pub mod certificate;
 pub mod change;
 pub mod comparison;
 pub mod cure;
@@ -131,9 +130,7 @@ pub mod forecast;
 pub mod hook;
 pub mod host_facts;
 mod hosts;
-pub mod installation;
 pub mod journal;
-pub mod logout;
 pub mod observation;
 pub mod observe;
 pub mod plan;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::installation::{InstallHost, Installation};
+use kwdb_scale_core::host_facts::installation::{InstallHost, Installation};
 use kwdb_scale_core::ports::{
     BegunWork, ClearData, DecommissionControl as _, HostFacts, NodeLifecycle, PortError, PortErrorKind,
     PortState, ProcessState, Readiness, StartNode, StartOutcome, StopNode,

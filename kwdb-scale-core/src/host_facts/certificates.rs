@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::certificate::{Certificate, ROOT};
 use crate::fact::Fact;
+use crate::host_facts::x509::{Certificate, ROOT};
 use crate::topology::HostName;
 
 /// The file name of root's client certificate and key, without the extension.

@@ -9,6 +9,8 @@
 
 mod autostart;
 mod certificates;
+pub mod installation;
+pub mod logout;
 mod machine;
 pub(crate) mod network;
 mod process;
@@ -18,6 +20,7 @@ pub(crate) mod site;
 mod start;
 mod users;
 mod words;
+pub mod x509;
 
 pub(crate) use certificates::key_damage;
 pub use certificates::{

@@ -8,8 +8,8 @@ use super::site::SiteAnswer;
 use super::{FileSystem, Space, same_path};
 use super::{Limit, Surroundings};
 use crate::fact::Fact;
-use crate::installation::{Installation, Obstacle};
-use crate::logout::Logout;
+use crate::host_facts::installation::{Installation, Obstacle};
+use crate::host_facts::logout::Logout;
 use crate::start_command::{Arguments, ListenFlags, Mapping, MemoryFlags, MemorySize};
 use crate::topology::{Address, ClusterId};
 

@@ -12,7 +12,7 @@ use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record,
 use super::row_proof::RowProof;
 use crate::comparison::{CRASH_CHECK, Crash, GoodCounts};
 use crate::hook::Hook;
-use crate::installation::InstallAction;
+use crate::host_facts::installation::InstallAction;
 use crate::plan::{Plan, Step};
 use crate::policy::{RATE_SETTINGS, TIME_UNTIL_DEAD, TS_REBALANCE};
 use crate::request::Request;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::StreamGap;
 use crate::comparison::{Crash, EqualRanges};
 use crate::hook::Hook;
-use crate::installation::InstallAction;
+use crate::host_facts::installation::InstallAction;
 use crate::plan::{OldDirectory, Plan};
 use crate::request::Certificates;
 use crate::topology::{Address, HostName, NodeId, RangeId, StartMode, StoreId};

@@ -34,7 +34,7 @@ pub use start::Start;
 use crate::assess::{Finding, Membership, OperationKind};
 use crate::canonical;
 use crate::hook::Hook;
-use crate::installation::Installation;
+use crate::host_facts::installation::Installation;
 use crate::policy::Policy;
 use crate::request::{Certificates, Finish, NodeRef, Request};
 use crate::schema::{self, ReadError};

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::{OldDirectory, Plan, Step};
 use crate::assess::{Finding, OperationKind};
-use crate::certificate::brief;
+use crate::host_facts::x509::brief;
 use crate::observation::Mismatch;
 use crate::request::{Certificates, Finish, NodeRef, Pace};
 use crate::topology::{Address, HostName, NodeClass, NodeId, format_node_ids};

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Gateway, PortError, PortErrorKind, PortState, ProcessState};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
-use crate::installation::{InstallHost, Installation};
+use crate::host_facts::installation::{InstallHost, Installation};
 use crate::plan::OldDirectory;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::installation::{InstallHost, Installation};
+use kwdb_scale_core::host_facts::installation::{InstallHost, Installation};
 use kwdb_scale_core::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateControl, CertificateFacts, CertifyHost, ClearData,
     Command, CommandOutput, DecommissionControl, DecommissionStatus, Detached, FactSource, Gateway,

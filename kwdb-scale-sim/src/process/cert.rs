@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::certificate::Certificate;
+use kwdb_scale_core::host_facts::x509::Certificate;
 
 use super::print;
 use crate::certs::{Authority, CA_HOURS, CERT_HOURS, Key};

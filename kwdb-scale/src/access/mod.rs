@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kwdb_scale_core::certificate::Certificate;
 use kwdb_scale_core::deploy::DeployScript;
 use kwdb_scale_core::execute::{JournalRecord, Ports};
+use kwdb_scale_core::host_facts::x509::Certificate;
 use kwdb_scale_core::kwbase::{Authority, ExpectedCluster, Kwbase, KwbaseHost, TrySudo, quote};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Means, PortError, PortErrorKind};

@@ -8,10 +8,10 @@ use super::authority::{CA, conflicting_ca, existing_ca_certificates};
 use super::subjects::{Joining, joining_machines};
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When, authority, script};
 use crate::assess::{Choice, Context, Retry, Severity};
-use crate::certificate::{Certificate, brief, purpose_fault};
 use crate::fact::Fact;
+use crate::host_facts::installation::chown_command;
+use crate::host_facts::x509::{Certificate, brief, purpose_fault};
 use crate::host_facts::{CertificateDirectory, HostFacts, Leftover};
-use crate::installation::chown_command;
 use crate::topology::HostName;
 
 /// A certificate that expires within this time causes a warning.

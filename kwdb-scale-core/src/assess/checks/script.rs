@@ -3,9 +3,9 @@
 use super::subjects::{marks_on_hosts, reinspect_cure};
 use super::{Cause, Check, InRepair, Input, Problem, Severities, authority};
 use crate::assess::{Choice, Context, Severity};
-use crate::certificate::brief;
 use crate::fact::Fact;
 use crate::host_facts::ScriptFacts;
+use crate::host_facts::x509::brief;
 use crate::topology::HostName;
 
 pub(super) fn facts_for<'a>(cx: &Context<'a>, host: &HostName) -> Option<&'a Fact<ScriptFacts>> {

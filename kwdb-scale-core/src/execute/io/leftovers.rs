@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use crate::certificate::ARCHIVE;
 use crate::execute::steps::certify;
+use crate::host_facts::x509::ARCHIVE;
 use crate::journal::{Certification, Ledger};
 use crate::ports::{CertificateControl, CertificateFacts, CertificateState, CertifyHost, PortError};
 use crate::topology::HostName;

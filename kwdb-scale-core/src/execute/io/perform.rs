@@ -11,7 +11,7 @@ use jiff::SignedDuration;
 use super::settings;
 use crate::execute::event::{Begun, Look, Looked, Order, Statuses, scans_ranges};
 use crate::fact::Fact;
-use crate::installation::InstallHost;
+use crate::host_facts::installation::InstallHost;
 use crate::journal::{Act, ActResult, Ledger};
 use crate::observation::Reply;
 use crate::observe::calls::{

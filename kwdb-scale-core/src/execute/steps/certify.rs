@@ -7,11 +7,11 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::vocabulary::verdict::{self, Ctx, Verdict};
 use super::waits::limits;
-use crate::certificate::ARCHIVE;
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::state::work::Certifying;
 use crate::fact::Fact;
+use crate::host_facts::x509::ARCHIVE;
 use crate::journal::{Act, ActResult, Certification, Ledger, StopReason};
 use crate::ports::{CertificateFacts, CertificateState, CertifyHost};
 use crate::request::Certificates;
@@ -165,7 +165,7 @@ pub(super) fn decide(
 }
 
 fn describe_installed(host: &HostName, authority: &str, facts: &CertificateFacts) -> String {
-    let short = crate::certificate::brief(authority);
+    let short = crate::host_facts::x509::brief(authority);
     if has_archive(facts) {
         return format!(
             "host {host} has the archive of the cluster's CA ({short}), from which deploy.sh join makes \

@@ -4,7 +4,7 @@ use super::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
 use crate::execute::event::Progress;
 use crate::execute::state::State;
-use crate::installation::{InstallAction, Installation};
+use crate::host_facts::installation::{InstallAction, Installation};
 use crate::journal::{Act, ActResult, Ledger, StopReason};
 use crate::observe::inputs::Checks;
 use crate::request::{Goal, Options, Request};

@@ -15,8 +15,8 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
-pub use crate::certificate::ARCHIVE as NAME;
-use crate::certificate::Certificate;
+pub use crate::host_facts::x509::ARCHIVE as NAME;
+use crate::host_facts::x509::Certificate;
 
 /// Maximum size of one file, in bytes.
 pub const FILE_MAX: usize = 64 << 10;

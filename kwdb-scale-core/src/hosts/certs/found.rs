@@ -1,7 +1,7 @@
 //! Inspects a certificate archive on its host. The key is neither printed nor transferred.
 
 use super::archive::{FILE_MAX, PACKED_MAX};
-use crate::certificate::Certificate;
+use crate::host_facts::x509::Certificate;
 
 /// Returns the shell function `archive`, which inspects the archive at `$1`. It needs `emit` and `bound` of
 /// the probe.

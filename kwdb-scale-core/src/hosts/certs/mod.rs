@@ -39,10 +39,10 @@ pub(crate) use install::{CertificateDirectory, find_archive, remove_partial_uplo
 pub use install::{put_archive, remove_archive};
 pub use on_host::IssueOnHost;
 
-use crate::certificate::{Certificate, purpose_fault};
-pub use crate::certificate::{EXPIRES_SOON, ROOT, brief};
 use crate::fact::Fact;
 use crate::host_facts::KeyMatch;
+use crate::host_facts::x509::{Certificate, purpose_fault};
+pub use crate::host_facts::x509::{EXPIRES_SOON, ROOT, brief};
 use crate::ports::{PortError, PortErrorKind};
 use crate::secret::Secret;
 use crate::topology::HostName;

@@ -10,8 +10,8 @@ use super::{
     Archive, CertificateIssuer, CertificateSet, IssueOrder, IssuingAuthority, Pair, ROOT, archive, brief,
     check_order, check_tag, shortened_lifetime,
 };
-use crate::certificate::Certificate;
 use crate::fact::Fact;
+use crate::host_facts::x509::Certificate;
 use crate::hosts::command::{KwbaseHost, error};
 use crate::hosts::probe::read::parse_release_and_key_match;
 use crate::hosts::probe::{COMMON, KEY_AND_VERSION_CHECKS};

@@ -16,10 +16,10 @@ use super::shown::{Shown, parse_shown};
 use super::{CERTS_DIR, UNIT, compose};
 use crate::fact::Fact;
 use crate::host_facts::Owner;
+use crate::host_facts::installation::{self, InstallHost};
 use crate::hosts::kwbase::{HostError, Kwbase, KwbaseHost, PROGRAM, Security};
 use crate::hosts::reply::Reply;
 use crate::hosts::site::{Ask, ExpectedCluster};
-use crate::installation::{self, InstallHost};
 use crate::ports::{
     BegunWork, ClearData, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState,
     ProcessState, Readiness, StartNode, StartOutcome, StopNode,

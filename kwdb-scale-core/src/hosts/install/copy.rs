@@ -7,8 +7,8 @@ use futures_util::future::try_join;
 
 use super::pieces::{Copier, Piece};
 use super::remote::{Account, Remote, lines};
+use crate::host_facts::installation::{CHUNK, Chunk, NewContainer, bytes_in_parts};
 use crate::hosts::reply::Reply;
-use crate::installation::{CHUNK, Chunk, NewContainer, bytes_in_parts};
 use crate::ports::{HostTransport, PortError, PortErrorKind};
 
 pub(super) struct Transfer<'a, H: ?Sized> {

@@ -11,10 +11,10 @@ use super::recipe::{Recipe, data_directories, recipe};
 use super::remote::{Account, Remote, lines};
 use super::unit::Tools;
 use crate::canonical::sha256_hex;
-use crate::hosts::reply::{Reply, keyed};
-use crate::installation::{
+use crate::host_facts::installation::{
     InstallAction, InstallHost, Installation, NewContainer, NewPath, Obstacle, PathKind,
 };
+use crate::hosts::reply::{Reply, keyed};
 use crate::ports::{HostTransport, PortError, PortErrorKind};
 use crate::topology::Address;
 

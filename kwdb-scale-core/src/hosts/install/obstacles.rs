@@ -5,9 +5,9 @@ use std::path::Path;
 
 use super::recipe::{Place, Recipe, data_directories};
 use super::remote::{Account, Remote, lines};
+use crate::host_facts::installation::{Obstacle, PathKind, chown_command};
 use crate::hosts::command::quote;
 use crate::hosts::reply::{Reply, keyed};
-use crate::installation::{Obstacle, PathKind, chown_command};
 use crate::ports::{HostTransport, PortError};
 use crate::start_command::Arguments;
 use crate::start_command::compose::{CPUS, Compose, FILE, TIME_ZONE_MOUNT};

@@ -6,9 +6,9 @@ use std::path::{Component, Path};
 use super::flags;
 use super::model::{Files, Service, Text};
 use super::unit::{self, Adapted, Tools};
+use crate::host_facts::installation::PathKind;
 use crate::host_facts::{MODE_FILE, NODE_FILE};
 use crate::hosts::command::{HTTP_PORT, KwbaseHost};
-use crate::installation::PathKind;
 use crate::start_command::{Arguments, compose, file_name};
 use crate::topology::{Address, is_wildcard_host, join_address, with_port};
 

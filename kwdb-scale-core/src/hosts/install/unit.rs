@@ -42,7 +42,7 @@ pub(super) struct Adapted {
     pub(super) missing: BTreeSet<&'static str>,
     /// Its start command for display.
     pub(super) command: String,
-    /// See [`Installation::unclear_lines`](crate::installation::Installation::unclear_lines).
+    /// See [`Installation::unclear_lines`](crate::host_facts::installation::Installation::unclear_lines).
     pub(super) unclear: Vec<String>,
 }
 

@@ -15,6 +15,8 @@ use super::cluster_name::ClusterName;
 use super::sudo::{self, SudoAnswers, TrySudo};
 use super::{clear, inspect, running, search, start_mode};
 use crate::fact::Fact;
+use crate::host_facts::installation::{InstallAction, InstallHost, Installation};
+use crate::host_facts::logout::Logout;
 use crate::hosts::command::{
     CommandError, CommandLine, HostError, KwbaseHost, StatusOptions, Wait, error, output, parse,
 };
@@ -23,8 +25,6 @@ use crate::hosts::owner;
 use crate::hosts::probe::read::{self, RoundTrip};
 use crate::hosts::probe::{ExtraScript, MayRoot, Question};
 use crate::hosts::site::{Ask, ExpectedCluster, SiteTransport};
-use crate::installation::{InstallAction, InstallHost, Installation};
-use crate::logout::Logout;
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Clock, Command, CommandOutput, DecommissionControl, DecommissionStatus,
     FactSource, Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState,

@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 
 use super::adapter::{Kwbase, READ_TIMEOUT};
 use super::authority::Authority;
-use crate::certificate::Certificate;
 use crate::fact::Fact;
+use crate::host_facts::x509::Certificate;
 use crate::hosts::certs::{CertificateDirectory, IssueOrder, certificate_faults, node_names};
 use crate::hosts::command::{KwbaseHost, Security};
 use crate::hosts::site::{Ask, SiteTransport};

@@ -4,8 +4,8 @@
 
 use super::Question;
 use super::items::Facts;
-use crate::certificate::Certificate;
 use crate::fact::Fact;
+use crate::host_facts::x509::Certificate;
 use crate::host_facts::{AuthorityKey, CertificateDirectory, CertificateFile, KeyMatch, TEXT, text};
 use crate::hosts::reply;
 

@@ -236,7 +236,7 @@ impl Question {
             &also,
             RESTART_CHECK,
             launch::SCRIPT,
-            crate::logout::SCRIPT,
+            crate::host_facts::logout::SCRIPT,
             SEES_ALL,
             users::USERS,
             OUTSIDE,

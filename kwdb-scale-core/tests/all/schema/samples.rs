@@ -10,8 +10,8 @@ use kwdb_scale_core::execute::{
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
+use kwdb_scale_core::host_facts::installation::InstallAction;
 use kwdb_scale_core::host_facts::{self as facts, DirectoryHold, DirectoryUser, KeyMatch, ScriptFacts};
-use kwdb_scale_core::installation::InstallAction;
 use kwdb_scale_core::observation::{Observation, Reach, Service};
 use kwdb_scale_core::owner::{Described, Owner, StartLine};
 use kwdb_scale_core::plan::{OldDirectory, OldEntry, Plan, Step};

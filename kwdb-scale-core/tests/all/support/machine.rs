@@ -2,8 +2,8 @@
 #![allow(dead_code, reason = "every test takes what it needs")]
 
 use jiff::SignedDuration;
-use kwdb_scale_core::certificate::Certificate;
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::host_facts::x509::Certificate;
 use kwdb_scale_core::host_facts::*;
 use kwdb_scale_core::owner::Owner;
 use kwdb_scale_core::topology::StartMode;

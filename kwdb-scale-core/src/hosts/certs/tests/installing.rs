@@ -8,7 +8,7 @@ use super::{
     DEFAULT_OWNER, DROP_OLD_CA_KEY, HAS_OLD_SET, Machine, NO_CREATED_DIR, NO_OLD_SET, SAME_CA,
     WITHOUT_CA_KEY, ca_fingerprint, order,
 };
-use crate::certificate::Certificate;
+use crate::host_facts::x509::Certificate;
 use crate::hosts::certs::CertificateIssuer as _;
 use crate::ports::CertificateState;
 use crate::testing::property::sweep;

@@ -1,7 +1,7 @@
 //! Tests of the names and the lifetime that a certificate must have.
 
 use super::sample_file;
-use crate::certificate::Certificate;
+use crate::host_facts::x509::Certificate;
 use crate::hosts::certs::{expires_too_soon, node_names, shortened_lifetime};
 
 #[test]

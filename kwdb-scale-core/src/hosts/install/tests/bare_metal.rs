@@ -6,13 +6,13 @@ use super::{
     ENVIRONMENT, INSTALLER_UNIT, NO_VARIABLES, PROGRAM, UNIT, copy_of, copy_units, data_directories,
     model_files, new_host, service, text, text_of,
 };
+use crate::host_facts::installation::PathKind;
 use crate::hosts::command::{KwbaseHost, StoreSpec};
 use crate::hosts::install::model::{Files, Service};
 use crate::hosts::install::recipe::Recipe;
 use crate::hosts::install::remote::MODEL;
 use crate::hosts::probe::sh;
 use crate::hosts::reply::Reply;
-use crate::installation::PathKind;
 
 /// The model is 10.0.0.1. The new host is 10.0.0.4, has `/bin/sysctl`, and joins two members.
 #[test]

@@ -2,6 +2,7 @@
 
 use super::{ENVIRONMENT, PROGRAM, UNIT, copy_of, data_directories, new_host, text, text_of};
 use crate::host_facts::Owner;
+use crate::host_facts::installation::Obstacle;
 use crate::hosts::command::{KwbaseHost, StoreSpec};
 use crate::hosts::install::installer::container;
 use crate::hosts::install::model::{Files, Service};
@@ -9,7 +10,6 @@ use crate::hosts::install::obstacles;
 use crate::hosts::install::recipe::Recipe;
 use crate::hosts::probe::sh;
 use crate::hosts::reply::Reply;
-use crate::installation::Obstacle;
 use crate::start_command::compose;
 use crate::testing::property;
 

@@ -3,8 +3,8 @@
 use super::model::{Files, Service, Text};
 use super::recipe::{Recipe, recipe};
 use super::unit::Tools;
+use crate::host_facts::installation::PathKind;
 use crate::hosts::command::{KwbaseHost, Security};
-use crate::installation::PathKind;
 
 mod bare_metal;
 mod containers;

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::{INSTALLER_UNIT, MIB, PROGRAM, TWO_PART_SIZE, UNIT, new_host};
+use crate::host_facts::installation::{InstallAction, InstallHost, Installation};
 use crate::hosts::kwbase::Kwbase;
-use crate::installation::{InstallAction, InstallHost, Installation};
 use crate::ports::{CommandEnd, CommandOutput, MockHostTransport, NodeLifecycle, PortError};
 
 fn installation_of_sizes(program_bytes: u64, image_bytes: u64) -> Installation {

@@ -28,7 +28,7 @@ fn file_named<'a>(dir: &'a mut CertificateDirectory, name: &str) -> &'a mut Cert
 fn certificate_of<'a>(
     dir: &'a mut CertificateDirectory,
     name: &str,
-) -> &'a mut kwdb_scale_core::certificate::Certificate {
+) -> &'a mut kwdb_scale_core::host_facts::x509::Certificate {
     match &mut file_named(dir, name).certificate {
         Some(Fact::Known(certificate)) => certificate,
         other => panic!("{other:?}"),

@@ -81,7 +81,7 @@ impl Certificate {
     /// Parses the first certificate of a PEM text. Later certificates are kept with it if they can be parsed.
     ///
     /// ```
-    /// use kwdb_scale_core::certificate::Certificate;
+    /// use kwdb_scale_core::host_facts::x509::Certificate;
     /// assert!(Certificate::from_pem("-----BEGIN NOTHING-----").is_err());
     /// ```
     ///
