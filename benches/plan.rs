@@ -6,7 +6,7 @@ use std::hint::black_box;
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use kwdb_scale_benches::{address, place_randomly, replies, rows, server_time};
 use kwdb_scale_core::assess::assess_with;
-use kwdb_scale_core::details::Details;
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::forecast::forecast;
 use kwdb_scale_core::host_facts::{StoreContent, StoreFacts};

@@ -118,10 +118,7 @@
 
 pub mod assess;
 pub mod canonical;
-pub mod change;
 pub mod comparison;
-pub mod cure;
-pub mod details;
 pub mod encoding;
 pub mod execute;
 pub mod fact;
@@ -147,7 +144,6 @@ pub mod stored;
 mod testing;
 pub mod topology;
 mod util;
-pub mod version;
 pub mod warning;
 pub mod words;
 

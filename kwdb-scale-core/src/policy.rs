@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-use crate::version::{Capabilities, Version};
+use crate::topology::version::{Capabilities, Version};
 use crate::words::parse_size;
 
 /// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
-use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Ports;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;

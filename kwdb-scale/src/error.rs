@@ -3,7 +3,7 @@
 use std::fmt;
 
 use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::cure::Cure;
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::plan::{Refusal, Violation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;

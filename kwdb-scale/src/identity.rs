@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
+use kwdb_scale_core::assess::details::{Details, MISSING_ID_CHECK, UNHEARD_SEED_CHECK};
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::details::{Details, MISSING_ID_CHECK, UNHEARD_SEED_CHECK};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{FactSource, Journals, PortError, PortErrorKind, other_cluster_error};

@@ -337,16 +337,16 @@ pub use error::{Error, ErrorReason};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Risk, Severity, risks};
-pub use kwdb_scale_core::change::Change;
 pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, ShortReplica};
-pub use kwdb_scale_core::cure::Cure;
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;
 pub use kwdb_scale_core::hook::{Hook, HookNode};
 pub use kwdb_scale_core::observation::diagnosis::Diagnosis;
 pub use kwdb_scale_core::observation::sighting::Sighting;
+pub use kwdb_scale_core::plan::cure::Cure;
 pub use kwdb_scale_core::plan::{Plan, Refusal, Start};
 pub use kwdb_scale_core::ports::async_trait;
+pub use kwdb_scale_core::request::change::Change;
 pub use kwdb_scale_core::request::{
     Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, ShortReplicas,
     Streams,

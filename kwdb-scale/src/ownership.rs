@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kwdb_scale_core::details::Configuration;
+use kwdb_scale_core::assess::details::Configuration;
 use kwdb_scale_core::execute::Record;
 use kwdb_scale_core::kwbase::ExpectedCluster;
 use kwdb_scale_core::observation::Observation;

@@ -5,12 +5,12 @@ use std::ops::RangeBounds;
 
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::comparison::rewrite::{
     Table, Window, can_overwrite_rows, can_read_any_replica, setting,
 };
 use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, series_ranges};
-use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Compare;

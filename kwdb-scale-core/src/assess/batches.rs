@@ -10,7 +10,7 @@ use crate::assess::{Membership, copies_series};
 use crate::comparison::series_ranges;
 use crate::observation::Observation;
 use crate::request::Request;
-use crate::version::Capabilities;
+use crate::topology::version::Capabilities;
 
 /// The name of the check, and of the risk, that too many nodes join or leave together.
 pub(crate) const AT_ONCE_CHECK: &str = "nodes-at-once";

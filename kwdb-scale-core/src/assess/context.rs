@@ -3,8 +3,8 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::assess::details::{Configuration, Details};
 use crate::comparison::Comparison;
-use crate::details::{Configuration, Details};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::gone::is_down;

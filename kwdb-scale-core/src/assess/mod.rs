@@ -9,6 +9,7 @@ mod candidate;
 mod checks;
 mod choice;
 mod context;
+pub mod details;
 mod disks;
 mod finding;
 mod flow;
@@ -49,8 +50,8 @@ use rounds::RoundFindings;
 pub(crate) use rounds::{Round, leaving_first, rounds};
 pub(crate) use unaware::{lowers_dead_time, mark_lowers_need, may_wait_for_new_node};
 
+use crate::assess::details::Details;
 use crate::comparison::Comparison;
-use crate::details::Details;
 use crate::observation::{Mismatch, Observation};
 use crate::policy::Policy;
 use crate::request::{Goal, NodeRef, Request};

@@ -1,7 +1,7 @@
 //! Machine-readable cures for findings.
 
 use super::Choice;
-use crate::details::Details;
+use crate::assess::details::Details;
 use crate::observation::Observation;
 use crate::topology::{HostName, NodeClass, NodeId};
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::batches::in_batches;
 use super::remedy::{AWAIT_REPAIR, cure_for_empty};
 use super::{Choice, Finding, Membership, Remedy, Retry, Severity};
-use crate::details::Details;
+use crate::assess::details::Details;
 use crate::fact::Fact;
 use crate::observation::gone::is_down;
 use crate::observation::{HostMap, Node, Observation};

@@ -39,7 +39,7 @@ use crate::plan::{Plan, Step};
 use crate::policy::{LOW_TIME_UNTIL_DEAD, REBALANCE_RATE, RECOVERY_RATE};
 use crate::request::Pace;
 use crate::topology::NodeClass;
-use crate::version::Capabilities;
+use crate::topology::version::Capabilities;
 use crate::words::in_words;
 
 /// Seconds for which a store's scanner waits before each replica (`KWBASE_SCAN_MAX_IDLE_TIME`).

@@ -26,7 +26,7 @@ impl Awaited {
     }
 
     /// Returns the errors so far that may not recur, for
-    /// [`Details::transient_errors`](crate::details::Details::transient_errors).
+    /// [`Details::transient_errors`](crate::assess::details::Details::transient_errors).
     pub fn transient_errors(&self) -> BTreeSet<String> {
         self.calls().transient_errors.clone()
     }

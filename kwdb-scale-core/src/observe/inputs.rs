@@ -10,9 +10,9 @@ use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
 use super::{ObserveOptions, observe_hosts};
+use crate::assess::details::{Details, QueriedFacts};
 use crate::assess::{Assessment, Finding, Input, When, for_observation, refuse_warnings, run_checks};
 use crate::comparison::Comparison;
-use crate::details::{Details, QueriedFacts};
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply};
 use crate::plan::gateways;

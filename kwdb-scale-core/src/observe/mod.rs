@@ -25,7 +25,7 @@ pub use self::inputs::{Caller, check_for_plan};
 pub use self::observer::Observer;
 pub use self::seeds::{SeedAnswers, SeedRules};
 pub use self::survey::survey;
-use crate::details::{Details, QueriedFacts};
+use crate::assess::details::{Details, QueriedFacts};
 use crate::observation::Observation;
 use crate::observation::roll_call::{self, RollCall};
 use crate::ports::{CertificateControl, FactSource, NodeLifecycle, Ports};

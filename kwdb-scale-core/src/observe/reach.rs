@@ -11,8 +11,8 @@ use crate::fact::Fact;
 use crate::observation::{HostMap, Node, Observation, Reach, Service};
 use crate::ports::{HostFacts, NodeLifecycle};
 use crate::request::{InventoryHost, Request};
+use crate::topology::version::Capabilities;
 use crate::topology::{Address, HostName, NodeClass};
-use crate::version::Capabilities;
 
 const DEADLINE: Duration = Duration::from_secs(3);
 

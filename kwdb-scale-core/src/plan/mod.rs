@@ -5,6 +5,7 @@
 //! validates any plan, including a hand-edited one, and shares no code with the planner.
 
 mod check;
+pub mod cure;
 mod diff;
 mod edits;
 mod fingerprint;

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use super::refusal::Refusal;
+use crate::assess::details::Details;
 use crate::assess::{
     Assessment, Finding, Membership, OldDataOf, OperationKind, Retry, Round, Severity, assess_with,
     enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, lowers_dead_time,
     most_at_once, rounds, switches_rebalance_off, switches_repair_on,
 };
-use crate::details::Details;
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::host_facts::{HostFacts, StoreContent, StoreFacts};

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use crate::assess::{Finding, Severity};
-use crate::cure::Cure;
 use crate::observation::Observation;
+use crate::plan::cure::Cure;
 use crate::request::Request;
 
 /// All findings of the checks, of which at least one refuses, and what to do about them.

@@ -3,7 +3,7 @@
 use super::Plan;
 use crate::assess::SERIES_DISK_CHECKS;
 use crate::topology::NodeClass;
-use crate::version::{COUNTS_ROWS_SINCE, Capabilities, Version};
+use crate::topology::version::{COUNTS_ROWS_SINCE, Capabilities, Version};
 
 impl Plan {
     /// Returns `true` if KWDB may be asked to move time-series ranges ahead of its own pace. That needs a

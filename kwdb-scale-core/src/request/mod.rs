@@ -1,5 +1,6 @@
 //! Requests for a membership change: the goal, the inventory of hosts, and the options.
 
+pub mod change;
 mod rate;
 
 use std::collections::{BTreeMap, BTreeSet};

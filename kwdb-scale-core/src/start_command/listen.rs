@@ -1,8 +1,8 @@
 //! The addresses at which a node listens, with KWDB's defaults.
 
 use super::Arguments;
+use crate::topology::version::{Capabilities, Version};
 use crate::topology::{Address, PORT, explicit_host, is_wildcard_host, join_address};
-use crate::version::{Capabilities, Version};
 
 pub(crate) const HTTP_PORT: u16 = 8080;
 pub(crate) const BRPC_ADDR: &str = ":27257";

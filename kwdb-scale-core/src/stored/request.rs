@@ -5,8 +5,8 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::change::Change;
 use crate::hook::Hook;
+use crate::request::change::Change;
 use crate::request::{
     Certificates, Finish, Goal, Install, Inventory, NodeRef, OldData, Options, Pace, Rate, Redistribution,
     Request, SHORT_REPLICAS_RISK, STREAMS_RISK, ShortReplicas, Streams,

@@ -1,7 +1,7 @@
 //! The checks of the caller's configuration.
 
+use kwdb_scale_core::assess::details::{ConfiguredHost, Details};
 use kwdb_scale_core::assess::{Severity, check_configuration};
-use kwdb_scale_core::details::{ConfiguredHost, Details};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::InventoryHost;

@@ -3,8 +3,8 @@
 use kwdb_scale_core::kwbase::{
     CommandError, CommandLine, KwbaseHost, Security, StatusOptions, StoreSpec, Wait,
 };
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
-use kwdb_scale_core::version::Version;
 use std::time::Duration;
 
 const UNKNOWN_VERSION: Option<Version> = None;

@@ -10,7 +10,7 @@ use kwdb_scale_core::policy::{TS_DEAD_REBALANCE, is_default};
 use kwdb_scale_core::rows::{Query, Rows, SettingRow};
 use kwdb_scale_core::statement;
 use kwdb_scale_core::topology::Address;
-use kwdb_scale_core::version::{Capabilities, Version};
+use kwdb_scale_core::topology::version::{Capabilities, Version};
 
 const RELEASES: [Version; 2] = [Version::new(2, 2, 2), Version::new(3, 1, 0)];
 

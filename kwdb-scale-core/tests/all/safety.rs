@@ -3,7 +3,7 @@
 use crate::support;
 
 use jiff::SignedDuration;
-use kwdb_scale_core::details::Details;
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, HostFacts, StoreContent};
 use kwdb_scale_core::observation::{Node, Observation};

@@ -27,7 +27,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::version::Version;
+use kwdb_scale_core::topology::version::Version;
 
 use self::args::{Args, BadFlag, CLIENT, Flag};
 use self::connect::Client;

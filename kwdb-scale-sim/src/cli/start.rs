@@ -9,7 +9,7 @@ use kwdb_scale_core::topology::{Address, Locality, StartMode};
 use super::args::{Args, BadFlag, Flag, full_address};
 use super::{ClientEnv, Output, State, Step};
 use crate::model::{Cluster, NodeStart, Phase, Security};
-use kwdb_scale_core::version::{Capabilities, Version};
+use kwdb_scale_core::topology::version::{Capabilities, Version};
 
 const FLAGS: &[Flag] = &[
     Flag::with_value("listen-addr"),

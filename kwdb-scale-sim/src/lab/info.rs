@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{Address, HostName, StartMode};
-use kwdb_scale_core::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::netns::{CERTS, Hosts, LabNet, PROGRAM};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::StartMode;
-use kwdb_scale_core::version::{Capabilities, Version};
+use kwdb_scale_core::topology::version::{Capabilities, Version};
 
 use super::hosts::{START_TIMEOUT, check_requirements};
 use super::proc::{self, Output};

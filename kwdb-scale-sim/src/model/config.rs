@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::topology::ClusterId;
-use kwdb_scale_core::version::{Capabilities, Version};
+use kwdb_scale_core::topology::version::{Capabilities, Version};
 
 /// The security mode of a node or a client. The string identifies the CAs that it trusts, and is either any
 /// name or the content of a `ca.crt`. If there are several CAs, the issuer of its own certificate comes

@@ -1,8 +1,8 @@
 //! `relocate_range`, which moves one replica beside the replicate queue (`RelocateRange` in sql/planner.go, and
 //! `AdminRelocateRange` in kv/kvserver/replica_command.go of V3.2.1).
 
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
-use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
 use super::state::Range;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::rows::RangeKind;
+use kwdb_scale_core::topology::version::{Capabilities, Version};
 use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
-use kwdb_scale_core::version::{Capabilities, Version};
 
 use super::cluster::{Cluster, Event};
 use super::state::{Change, GaugeEntry, ROUTINE_PRIORITY, Range};

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use kwdb_scale_core::rows::{ColumnRow, RangeKind, RowCountRow};
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
-use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
 use super::state::Range;

@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use kwdb_scale_core::rows::{BlocksRow, Query, RangeKind};
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{NodeId, StoreId};
-use kwdb_scale_core::version::Version;
 
 use super::cluster::Cluster;
 use super::state::{Member, OldFiles, Range};

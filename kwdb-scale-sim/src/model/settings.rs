@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kwdb_scale_core::version::{Capabilities, Version};
+use kwdb_scale_core::topology::version::{Capabilities, Version};
 use kwdb_scale_core::words::{parse_size, size};
 
 pub(super) const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";

@@ -1,7 +1,7 @@
 //! Streams. Only their names and states are simulated.
 
 use kwdb_scale_core::rows::StreamRow;
-use kwdb_scale_core::version::Version;
+use kwdb_scale_core::topology::version::Version;
 
 use super::cluster::Cluster;
 use super::types::QueryError;

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::host_facts::{MODE_FILE, NODE_FILE};
 use kwdb_scale_core::topology::StartMode;
-use kwdb_scale_core::version::{Capabilities, Version};
+use kwdb_scale_core::topology::version::{Capabilities, Version};
 
 use crate::programs::write_program;
 

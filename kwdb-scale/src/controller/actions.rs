@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::observation::HostMap;
 use kwdb_scale_core::ports::LockGuard;
+use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::topology::{HostName, NodeId};
 use kwdb_scale_local::operator;
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::observation::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::{Decision, Objection};

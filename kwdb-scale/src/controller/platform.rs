@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kwdb_scale_core::assess::Risk;
-use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::CRASH_CHECK;
+use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::request::{OldData, Options, ShortReplicas};
 use kwdb_scale_core::topology::HostName;
 

@@ -1,6 +1,5 @@
 //! Plans the repair of a lost node, and fences its machine.
 
-use kwdb_scale_core::change::Change;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::diagnosis::{Clue, Diagnosis, diagnose};
 use kwdb_scale_core::observation::{Mismatch, Observation};
@@ -8,6 +7,7 @@ use kwdb_scale_core::observe::{Awaited, confirm_sole_loss};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{LockGuard, PortError, PortErrorKind};
 use kwdb_scale_core::request::Request;
+use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::decide::Fences;

@@ -3,10 +3,10 @@
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::Crash;
 use kwdb_scale_core::execute::{End, Ledger};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use super::appraisal::Appraisal;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use kwdb_scale_core::cure::{Cure, name_dead_nodes};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observation::diagnosis::{Adviser, diagnose, group};
 use kwdb_scale_core::observation::health::range_health;
 use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::plan::cure::{Cure, name_dead_nodes};
 use kwdb_scale_core::stored::is_generic_advice;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 

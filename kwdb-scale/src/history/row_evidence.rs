@@ -1,7 +1,7 @@
 //! Reads from the journals whether the disks of a removed node may have rows that the cluster lacks.
 
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::comparison::EXTENT_CHECK;
-use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::topology::NodeClass;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::comparison::Comparison;
-use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::Launch;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Caller;

@@ -1,9 +1,9 @@
 //! Checks a caller's statement that machines of an unfinished operation are gone.
 
-use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::request::NodeRef;
 
 use crate::error::Error;

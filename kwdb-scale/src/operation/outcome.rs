@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::{End, StopReason, Stopped as CoreStopped};
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde_json::{Value, json};
 

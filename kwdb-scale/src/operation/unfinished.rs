@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kwdb_scale_core::cure::Cure;
+use kwdb_scale_core::plan::cure::Cure;
 
 use super::handle::Operation;
 use super::resume::ResumeOptions;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
+use kwdb_scale_core::assess::details::{Configuration, ConfiguredHost, Details};
 use kwdb_scale_core::assess::{Finding, check_configuration};
-use kwdb_scale_core::details::{Configuration, ConfiguredHost, Details};
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::observe::observe_details;

@@ -1,8 +1,8 @@
 //! Finds what must happen before any other change.
 
-use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Refusal;
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, TS_REBALANCE, is_default};

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::{Assessment, Finding, for_observation};
-use kwdb_scale_core::change::Change;
-use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Awaited;
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::plan::{Plan, Refusal, plan_assessed};
 use kwdb_scale_core::request::Request;
+use kwdb_scale_core::request::change::Change;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

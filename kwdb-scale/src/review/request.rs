@@ -4,8 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use kwdb_scale_core::assess::Finding;
-use kwdb_scale_core::change::Change;
 use kwdb_scale_core::comparison::Comparison;
+use kwdb_scale_core::request::change::Change;
 
 use super::SharedRows;
 

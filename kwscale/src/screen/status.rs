@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kwdb_scale::core::observation::diagnosis::{Adviser, group};
 use kwdb_scale::core::policy::{MIN_MEMBERS, is_default};
 use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::core::version::Version;
+use kwdb_scale::core::topology::version::Version;
 use kwdb_scale::core::words::size;
 use kwdb_scale::{NodeClass, NodeId, NodeStatus, RangeStatus, Status};
 

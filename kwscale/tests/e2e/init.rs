@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kwdb_scale_core::version::Capabilities;
+use kwdb_scale_core::topology::version::Capabilities;
 
 use crate::support::{Case, REFUSED, TestLab, USAGE};
 

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::details::Configuration;
 use crate::assess::{Context, Severity};
-use crate::details::Configuration;
 use crate::observation::Node;
 use crate::request::InventoryHost;
 use crate::topology::{Address, HostName, NodeClass};

@@ -6,8 +6,8 @@ use std::path::Path;
 use super::addresses::{Alias, aliases};
 use super::subjects::comma_separated;
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::details::ConfiguredHost;
 use crate::assess::{Context, Severity};
-use crate::details::ConfiguredHost;
 use crate::fact::Fact;
 use crate::observation::Node;
 use crate::rows::StartFlagsRow;
@@ -54,7 +54,7 @@ fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) const SEED_UNHEARD: Check = Check {
-    name: crate::details::UNHEARD_SEED_CHECK,
+    name: crate::assess::details::UNHEARD_SEED_CHECK,
     what: "without an `id`: a seed has answered, or a journal confirms the cluster at the hosts' addresses",
     source: "behind a tunnel, the hosts' addresses may be those of another site",
     severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },
@@ -81,7 +81,7 @@ fn check_seed_heard(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) const ID_MISSING: Check = Check {
-    name: crate::details::MISSING_ID_CHECK,
+    name: crate::assess::details::MISSING_ID_CHECK,
     what: "without an `id`: the journals name no other cluster than the one that answers",
     source: "a seed can lead to another cluster, after a typo or a change of DNS",
     severities: Severities { nothing: Some(Severity::Warn), ..Severities::for_changes(Severity::Refuse) },

@@ -2,14 +2,14 @@
 
 use super::subjects::{joining, lacks_unit};
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
+use crate::assess::details::QueriedFacts;
 use crate::assess::{Context, Severity};
-use crate::details::QueriedFacts;
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::Observation;
 use crate::start_command::SharedFlags;
+use crate::topology::version::Version;
 use crate::topology::{NodeClass, NodeId, format_node_ids};
-use crate::version::Version;
 
 const RAFT_STORE_SINCE: Version = Version::new(3, 0, 1);
 

@@ -9,8 +9,8 @@ use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::host_facts::site::NoAnswer;
 use crate::observation::Mismatch;
+use crate::topology::version::Version;
 use crate::topology::{HostName, NodeClass, is_wildcard_host};
-use crate::version::Version;
 
 pub(super) const HOST_FACTS: Check = Check {
     name: "host-facts",

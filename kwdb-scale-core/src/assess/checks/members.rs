@@ -12,8 +12,8 @@ use crate::observation::Node;
 use crate::observation::diagnosis::Adviser;
 use crate::observation::gone::is_down;
 use crate::policy::MIN_MEMBERS;
+use crate::topology::version::Version;
 use crate::topology::{Address, NodeClass, NodeId, StartMode, format_node_ids, is_wildcard_host};
-use crate::version::Version;
 
 pub(super) const MEMBERS_KNOWN: Check = Check {
     name: "members-known",

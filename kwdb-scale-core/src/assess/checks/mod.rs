@@ -149,7 +149,7 @@ pub(crate) enum Input {
     Cluster,
     /// The rest of an observation: hosts, the connections between them, and the CA.
     Hosts,
-    /// The queries of [`Details`](crate::details::Details).
+    /// The queries of [`Details`](crate::assess::details::Details).
     Queries,
     Configuration,
     /// The caller's journals of other operations.

@@ -9,8 +9,8 @@ use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::PortState;
 use crate::observation::{Node, Reach, Service};
+use crate::topology::version::Capabilities;
 use crate::topology::{HostName, NodeClass, with_port};
-use crate::version::Capabilities;
 
 fn is_new(cx: &Context<'_>, host: &HostName) -> bool {
     cx.change.add.contains(host)

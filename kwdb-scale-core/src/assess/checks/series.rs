@@ -8,7 +8,7 @@ use crate::fact::Fact;
 use crate::observation::Node;
 use crate::policy::DEDUP_RULE;
 use crate::rows::StoreRow;
-use crate::version::Capabilities;
+use crate::topology::version::Capabilities;
 use crate::words::SERIES_SPACE_RETURNS;
 
 pub(super) const TS_DUPLICATES: Check = Check {

@@ -9,8 +9,8 @@ use crate::fact::Fact;
 use crate::host_facts::logout::Logout;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit, same_path};
 use crate::observation::{HostMap, Observation};
+use crate::topology::version::Version;
 use crate::topology::{Address, HostName, NodeClass};
-use crate::version::Version;
 
 /// Maximum number of `--join` addresses that KWDB's manual recommends.
 const MAX_JOIN_ADDRESSES: usize = 5;

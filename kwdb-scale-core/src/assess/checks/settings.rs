@@ -10,7 +10,7 @@ use crate::policy::{
 };
 use crate::request::{Options, Pace, Redistribution, Request};
 use crate::rows::JobRow;
-use crate::version::Capabilities;
+use crate::topology::version::Capabilities;
 
 const JOBS_IN_MESSAGE: u32 = 3;
 

@@ -13,8 +13,8 @@ use crate::observation::health::{needed, tolerates};
 use crate::observation::shrinking::time_to_shrink;
 use crate::observation::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 use crate::rows::{RangeKind, RangeRow};
+use crate::topology::version::Version;
 use crate::topology::{Locality, NodeClass};
-use crate::version::Version;
 
 pub(super) const ZONE_NEED: Check = Check {
     name: "zone-need",

@@ -6,8 +6,8 @@ use jiff::Timestamp;
 
 use super::{Answer, Question, describe_class};
 use crate::assess::Retry;
+use crate::assess::details::Details;
 use crate::assess::streams::{enabled_streams, refused_stream_cure};
-use crate::details::Details;
 use crate::fact::Fact;
 use crate::observation::diagnosis::{Adviser, diagnose};
 use crate::observation::gone::{is_down, time_until_dead};

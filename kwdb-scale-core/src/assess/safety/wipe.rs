@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Answer, Question, describe_class};
 use crate::assess::Retry;
-use crate::details::Details;
+use crate::assess::details::Details;
 use crate::fact::Fact;
 use crate::observation::diagnosis::{Adviser, Diagnosis, diagnose};
 use crate::observation::health::range_health;

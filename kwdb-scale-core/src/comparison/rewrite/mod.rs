@@ -18,7 +18,7 @@ pub use self::table::{SESSION, Source, Table};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::policy::{DEDUP_RULE, RANGE_CACHE};
-use crate::version::Version;
+use crate::topology::version::Version;
 
 /// The first release that lets a query read any replica.
 const FIRST_RELEASE: Version = Version::new(3, 1, 0);

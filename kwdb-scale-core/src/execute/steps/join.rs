@@ -20,8 +20,8 @@ use super::vocabulary::view::{
     range_problems_with_ids,
 };
 use super::waits::stall;
+use crate::assess::details::QueriedFacts;
 use crate::assess::{FlagConflict, flag_conflicts};
-use crate::details::QueriedFacts;
 use crate::execute::event::Look;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::state::State;

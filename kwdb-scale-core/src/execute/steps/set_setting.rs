@@ -6,7 +6,7 @@ use super::vocabulary::view::gateway_views;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::plan::Step;
 use crate::policy::{RATE_SETTINGS, is_default};
-use crate::version::Version;
+use crate::topology::version::Version;
 use crate::warning::{Warning, WarningKind};
 
 /// Sets the cluster setting `name`, and is done when a member shows `value`. Before the change, journals the

@@ -12,8 +12,8 @@ use super::host::{KwbaseHost, Security};
 use super::validate::check_address;
 use super::{PORT, quote};
 use crate::ports::Command;
+use crate::topology::version::{Capabilities, Version};
 use crate::topology::{Address, HostName, NodeId, StartMode, explicit_host, join_address};
-use crate::version::{Capabilities, Version};
 
 /// Defines the shell function `run_kwbase`.
 pub(crate) const IMAGE: &str = include_str!("image.sh");

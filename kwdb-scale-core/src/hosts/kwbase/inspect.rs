@@ -10,7 +10,7 @@ use crate::hosts::probe::read::Report;
 use crate::hosts::probe::{ExtraScript, MayRoot, Question};
 use crate::start_command::{Arguments, ListenFlags, MemoryFlags, SharedFlags};
 use crate::topology::Address;
-use crate::version::Version;
+use crate::topology::version::Version;
 
 /// Returns the `--external-io-dir` of a start command, unless it is the default or disabled.
 fn external_directory(words: &[String]) -> Option<String> {

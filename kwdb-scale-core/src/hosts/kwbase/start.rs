@@ -9,7 +9,7 @@ use crate::hosts::owner::{self};
 use crate::ports::{
     Command, CommandEnd, Detached, HostTransport, PortError, PortErrorKind, Spawned, StartNode, StartOutcome,
 };
-use crate::version::Version;
+use crate::topology::version::Version;
 
 /// The time to wait for an early failure of a start in the foreground, which otherwise never returns.
 const EARLY_FAILURE_WAIT: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@ use crate::hosts::command::KwbaseHost;
 use crate::hosts::probe::MayRoot;
 use crate::hosts::probe::read::Report;
 use crate::topology::HostName;
-use crate::version::Version;
+use crate::topology::version::Version;
 
 /// The period in which pam_faillock counts failures.
 const REFUSAL_LASTS: Duration = Duration::from_secs(15 * 60);

@@ -16,8 +16,8 @@ use crate::fact::Fact;
 use crate::observe::calls::{without_round_trip, yield_now};
 use crate::ports::{PortError, PortErrorKind};
 use crate::rows::{Answer, Query, RangeRow, RowCountRow, Rows};
+use crate::topology::version::COUNTS_ROWS_SINCE;
 use crate::topology::{NodeId, RangeId};
-use crate::version::COUNTS_ROWS_SINCE;
 
 /// The state that outlasts the phases of a comparison.
 pub(super) struct Counter<'a> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use kwdb_scale_core::assess::{Retry, Severity};
-use kwdb_scale_core::change::Change;
 use kwdb_scale_core::execute::{Act, ActResult, Cancel, End, Progress, Record, StopReason};
 use kwdb_scale_core::observation::Service;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::ports::PortErrorKind;
+use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::request::{Certificates, Finish, NodeRef, OldData, Pace, Redistribution};
 use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::NodeClass;

@@ -2,8 +2,8 @@
 //!
 //! An operation gathers only the declared inputs, so such a check could judge by facts that nobody has read.
 
+use kwdb_scale_core::assess::details::{Configuration, ConfiguredHost, Details};
 use kwdb_scale_core::assess::{Assessment, Finding, assess_with, catalogue};
-use kwdb_scale_core::details::{Configuration, ConfiguredHost, Details};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observation::Observation;

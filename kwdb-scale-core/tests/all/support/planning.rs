@@ -1,7 +1,7 @@
 //! Runs the checks and the planner with the details of a healthy cluster.
 
 use kwdb_scale_core::assess::Assessment;
-use kwdb_scale_core::details::Details;
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan, Refusal, plan_with};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use kwdb_scale_core::details::Details;
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::execute::{End, Operation};
 use kwdb_scale_core::observe::{ObserveOptions, observe};
 use kwdb_scale_core::policy::TS_REBALANCE;

@@ -1,9 +1,9 @@
 //! Decides about operations that have not ended.
 
-use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::Cancel;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::journals::is_by_controller;

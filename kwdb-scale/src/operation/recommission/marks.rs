@@ -2,14 +2,14 @@
 
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use kwdb_scale_core::change::Change;
-use kwdb_scale_core::cure::Cure;
 use kwdb_scale_core::execute::{End, JournalRecord, Ledger, Owed, Record, StopReason, Stopped, hook_node};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
+use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::ports::{Clock, Gateway, HookRunner, Journal, PortError, PortErrorKind};
 use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_local::operator;
 

@@ -13,8 +13,8 @@ use kwdb_scale_core::ports::{
     StopNode,
 };
 use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{Address, NodeId};
-use kwdb_scale_core::version::Version;
 use kwdb_scale_local::LocalTransport;
 use kwdb_scale_sim::contract::{self, ControlFixture, LifecycleFixture};
 use kwdb_scale_sim::process::refusing_address;

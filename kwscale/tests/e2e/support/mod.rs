@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use kwdb_scale_core::kwbase::output;
 use kwdb_scale_core::ports::Gateway;
 use kwdb_scale_core::topology::NodeId;
-use kwdb_scale_core::version::Version;
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_sim::lab::LabInfo;
 
 pub(crate) use command::{Out, Running};

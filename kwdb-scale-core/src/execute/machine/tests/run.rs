@@ -7,8 +7,8 @@ use jiff::SignedDuration;
 
 use super::store::{Store, Trouble};
 use super::world::{Queue, World, address, host};
+use crate::assess::details::QueriedFacts;
 use crate::assess::run_checks;
-use crate::details::QueriedFacts;
 use crate::execute::event::{Look, Order};
 use crate::execute::machine::{Input, Machine, Output, Sleep};
 use crate::execute::{Act, ActResult, Cancel, End, Ledger, Progress, Record, StopReason};

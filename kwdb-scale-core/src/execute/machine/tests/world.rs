@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::details::{Details, QueriedFacts};
+use crate::assess::details::{Details, QueriedFacts};
 use crate::execute::event::{Look, Looked, Nudge, Nudged, Order};
 use crate::execute::{Act, ActResult};
 use crate::fact::Fact;

@@ -14,8 +14,8 @@ use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, PortState};
 use crate::observation::{Reach, Service};
+use crate::topology::version::Capabilities;
 use crate::topology::{Address, HostName};
-use crate::version::Capabilities;
 use crate::warning::{Warning, WarningKind};
 
 pub(in crate::execute) fn add_connection_tests(

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::rows;
+use crate::assess::details::QueriedFacts;
 use crate::assess::{Finding, Membership, When, copies_series};
 use crate::comparison;
-use crate::details::QueriedFacts;
 use crate::execute::event::Look;
 use crate::execute::state::{Occasion, State};
 use crate::execute::steps::clear_data::Attempt;

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::names::{name, names, short_name, verb};
 use crate::assess::Assessment;
-use crate::details::QueriedFacts;
+use crate::assess::details::QueriedFacts;
 use crate::execute::event::{Looked, Progress, WaitReason};
 use crate::execute::moves::requests::Sender;
 use crate::execute::state::{Occasion, State};

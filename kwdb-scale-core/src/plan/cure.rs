@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::assess::{Finding, Remedy, Retry, Severity};
-use crate::change::Change;
 use crate::observation::{HostMap, Observation};
+use crate::request::change::Change;
 use crate::request::{NodeRef, Options, Redistribution, Request};
 use crate::topology::{HostName, NodeId};
 

@@ -10,9 +10,9 @@ use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
 use crate::rows::{ConnectionsRow, Query, Rows, SizeRow, StartFlagsRow, StreamRow};
+use crate::topology::version::Version;
 use crate::topology::{Address, ClusterId, HostName, Locality, NodeId};
 use crate::util::port_error::PortErrorKind;
-use crate::version::Version;
 
 /// The name of the check that reports [`Configuration::unheard_seeds`].
 pub const UNHEARD_SEED_CHECK: &str = "seed-unheard";

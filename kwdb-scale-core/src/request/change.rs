@@ -11,7 +11,7 @@ use crate::topology::HostName;
 /// A requested membership change. Nodes are identified by host name or by id.
 ///
 /// ```
-/// # use kwdb_scale_core::change::Change;
+/// # use kwdb_scale_core::request::change::Change;
 ///
 /// let grow = Change::add(["n5"]);
 /// let swap = Change::replace(["n2"], ["n6"]);
@@ -92,7 +92,7 @@ impl Change {
     /// machines.
     ///
     /// ```
-    /// # use kwdb_scale_core::change::Change;
+    /// # use kwdb_scale_core::request::change::Change;
     ///
     /// let renew = Change::replace(["n1", "n2", "n3"], ["m1", "m2", "m3"]).one_by_one();
     /// # let _ = renew;
@@ -109,7 +109,7 @@ impl Change {
     /// `Error::Spec`. Let only a person choose this.
     ///
     /// ```
-    /// # use kwdb_scale_core::change::Change;
+    /// # use kwdb_scale_core::request::change::Change;
     /// let grow = Change::add(["n5"]).accept("streams");
     /// assert!(grow.chosen_options().accepted.contains("streams"));
     /// ```
@@ -143,7 +143,7 @@ impl Change {
     /// Applies to changes that add nodes.
     ///
     /// ```
-    /// # use kwdb_scale_core::{change::Change, request::Install};
+    /// # use kwdb_scale_core::request::{Install, change::Change};
     ///
     /// let grow = Change::add(["db4"]).install(Install::LikeAnyMember);
     /// # let _ = grow;
@@ -160,7 +160,7 @@ impl Change {
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # use kwdb_scale_core::change::Change;
+    /// # use kwdb_scale_core::request::change::Change;
     /// let shrink = Change::remove(["db4"]).rate("128MiB".parse()?);
     /// # let _ = shrink; Ok(()) }
     /// ```
