@@ -23,7 +23,7 @@
 //! | `kwdb-scale-sim` | `World` | all of them, in tests. Its module `contract` tests a port of your own |
 //!
 //! The checks that compare a configuration with the cluster, or that read the journals of other operations,
-//! then run without those inputs, and find nothing. Fill in [`Details`](details::Details) yourself if you
+//! then run without those inputs, and find nothing. Fill in [`Details`](assess::details::Details) yourself if you
 //! need them.
 //!
 //! [`Ports`]: ports::Ports
@@ -66,38 +66,22 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`topology`] | identities, addresses, localities, start modes, the class of a node |
-//! | [`rows`], [`statement`] | the fixed set of queries, their SQL, and the typed rows they return |
-//! | [`fact`], [`observation`], [`details`], [`health`] | facts derived from rows, each either known or explicitly unknown |
+//! | [`topology`], [`fact`] | identities, addresses and releases; values that are known or explicitly unknown |
+//! | [`request`], [`policy`] | the requested change; thresholds and timeouts |
+//! | [`rows`], [`statement`] | the fixed set of queries, the typed rows that they return, and their SQL |
+//! | [`host_facts`], [`start_command`] | the result of inspecting a host; the flags with which a node was started |
+//! | [`observation`] | the state of a cluster, the health of its ranges, and what is wrong with a node |
 //! | [`comparison`] | the replicas of time-series ranges that lack rows |
-//! | [`diagnosis`] | what is wrong with a node, and its cure |
-//! | [`host_facts`] | the result of inspecting a host |
-//! | [`installation`] | the account and files that make a bare host a copy of a member |
-//! | [`change`], [`request`], [`policy`] | the requested change, by itself and with the hosts; thresholds and timeouts |
-//! | [`observe`] | reading the cluster, its hosts and its row counts through the ports |
-//! | [`mod@shrinking`] | ranges that drop replicas because nodes leave, and that must be monitored |
-//! | [`safety`] | checks, with evidence, that a node is safe to stop or its disks are safe to wipe |
 //! | [`assess`] | the checks, which produce findings with a severity, evidence and a remedy |
-//! | [`cure`] | what a caller can do about a refusal or a stop |
-//! | [`mod@plan`] | the planner, plans, their fingerprint, and an independent plan checker |
-//! | [`forecast`] | the estimate of a plan: bytes, duration and disk usage |
-//! | [`journal`] | the records of an operation, and the state derived from them |
-//! | [`execute`] | the pure state machine and its driver |
-//! | [`kwbase`] | the `kwbase` command line as an implementation of the ports |
-//! | [`owner`] | the manager of a node's process: none, a systemd unit or a container |
-//! | [`deploy`] | KWDB's `deploy.sh` as an implementation of the ports |
-//! | [`version`] | the capabilities of each KWDB release |
-//! | [`certificate`] | the fields of an X.509 certificate: issuer, names, expiry, fingerprint |
-//! | [`certs`] | issuing or copying certificates for a joining host, and installing them |
-//! | [`canonical`], [`schema`] | canonical JSON (equal values give equal bytes), and format compatibility |
-//! | [`stored`] | the forms of earlier releases that differ from today's types |
-//! | [`hook`] | the moments of an operation at which its caller acts |
-//! | [`warning`] | what a person should know about an operation, even if it succeeds |
-//! | [`start_command`] | the flags with which a node was started |
-//! | [`file`](mod@file) | reads of a limited size |
-//! | [`secret`] | text that never prints |
-//! | [`words`] | sizes and durations as messages show them |
+//! | [`safety`] | answers, with evidence, to whether a node may be stopped or its disks may be wiped |
+//! | [`mod@plan`], [`forecast`] | the planner and its independent checker; the bytes, duration and disk usage of a plan |
+//! | [`journal`], [`stored`] | the records of an operation and the state derived from them; the stored forms that differ from today's types |
 //! | [`ports`] | the I/O traits that other crates implement |
+//! | [`observe`] | reading the cluster, its hosts and its row counts through the ports |
+//! | [`execute`] | the pure state machine and its driver |
+//! | [`kwbase`], [`deploy`] | the `kwbase` command line and KWDB's `deploy.sh`, as implementations of the ports |
+//! | [`owner`], [`certs`] | the unit or container that manages a node's process; the certificates of a joining host |
+//! | [`hook`], [`warning`], [`secret`], [`words`], [`util`] | small types and tools that all stages share |
 //!
 //! Modules import only from lower layers: [`execute`] → [`observe`] → [`mod@plan`] → [`assess`] → [`observation`] →
 //! [`topology`]. The modules that run commands on hosts ([`kwbase`], [`deploy`], [`certs`], [`owner`]) build
@@ -117,12 +101,9 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod assess;
-pub mod canonical;
 pub mod comparison;
-pub mod encoding;
 pub mod execute;
 pub mod fact;
-pub mod file;
 pub mod forecast;
 pub mod hook;
 pub mod host_facts;
@@ -135,7 +116,6 @@ pub mod policy;
 pub mod ports;
 pub mod request;
 pub mod rows;
-pub mod schema;
 pub mod secret;
 pub mod start_command;
 pub mod statement;
@@ -143,7 +123,7 @@ pub mod stored;
 #[cfg(test)]
 mod testing;
 pub mod topology;
-mod util;
+pub mod util;
 pub mod warning;
 pub mod words;
 

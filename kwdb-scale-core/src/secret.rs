@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use serde::Deserialize;
 
-use crate::encoding::decode;
+use crate::util::encoding::decode;
 
 /// A password or a key. `Debug` and `Display` print `[redacted]`; there is no `Serialize`.
 #[derive(Clone, Deserialize, Eq, PartialEq)]

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
 use kwdb_scale_core::execute::journal::{CodecError, JournalRecord, decode, encode};
-use kwdb_scale_core::file::read_up_to;
 use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, async_trait};
+use kwdb_scale_core::util::file::read_up_to;
 
 use crate::error::{blocking, file_error};
 use crate::files::{make_directory, sync_directory};

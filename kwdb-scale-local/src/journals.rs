@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kwdb_scale_core::execute::JournalRecord;
-use kwdb_scale_core::file::check_size;
 use kwdb_scale_core::ports::{Journal, Journals, PortError, PortErrorKind, async_trait};
+use kwdb_scale_core::util::file::check_size;
 use tokio::sync::OnceCell;
 
 use crate::error::{blocking, file_error};

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use kwdb_scale_core::encoding::decode;
-use kwdb_scale_core::file::read_up_to;
+use kwdb_scale_core::util::encoding::decode;
+use kwdb_scale_core::util::file::read_up_to;
 
 /// The limit for plans and journals, in MiB.
 pub(crate) const LARGEST_MIB: u64 = 256;

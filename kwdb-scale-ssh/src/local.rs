@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use kwdb_scale_core::file::read_up_to;
+use kwdb_scale_core::util::file::read_up_to;
 use rustix::fs::{Mode, OFlags, open};
 
 /// Size limit for a file. It is enough for a known_hosts file with 100,000 hosts.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kwdb_scale_core::file::read_credentials;
 use kwdb_scale_core::host_facts::x509::Certificate;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::util::file::read_credentials;
 
 /// The security mode for connections to a cluster.
 #[derive(Clone, Debug)]

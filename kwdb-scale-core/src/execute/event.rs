@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::canonical;
 use crate::fact::Fact;
 use crate::journal::{Act, End};
 use crate::observation::{Reply, Service};
@@ -15,8 +14,9 @@ use crate::ports::{
     Gateway, HostFacts, Means, PortErrorKind, ProcessState, Readiness, StopNode,
 };
 use crate::rows::Query;
-use crate::schema::{self, ReadError};
 use crate::topology::{Address, HostName, NodeId, RangeId};
+use crate::util::canonical;
+use crate::util::schema::{self, ReadError};
 use crate::warning::Warning;
 
 /// Schema id of an event's JSON form.

@@ -14,7 +14,7 @@ use x509_cert::ext::pkix::{
     AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, SubjectAltName, SubjectKeyIdentifier,
 };
 
-use crate::canonical::sha256_hex;
+use crate::util::canonical::sha256_hex;
 
 /// The user whose client certificate `kwbase node decommission` and `quit` need.
 pub const ROOT: &str = "root";

@@ -19,7 +19,7 @@ pub use ledger::{Ledger, OutOfOrder, SavedSetting};
 pub use record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason, Stopped};
 pub use stream_gap::StreamGap;
 
-use crate::canonical;
+use crate::util::canonical;
 
 /// Schema id of a journal line.
 pub const SCHEMA: &str = "kwdb-scale.journal/v1";

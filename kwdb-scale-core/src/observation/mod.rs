@@ -35,13 +35,13 @@ use crate::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StatementsRow,
     StoreRow, ZoneRow,
 };
-use crate::schema::{self, ReadError};
 use crate::topology::version::{Capabilities, Version};
 use crate::topology::{
     Address, ClusterId, Gateway, HostName, Locality, NodeClass, NodeId, RangeId, StartMode, StoreId,
     explicit_host,
 };
 use crate::util::port_error::other_cluster_error;
+use crate::util::schema::{self, ReadError};
 use crate::words::parse_size;
 
 /// Schema id of an observation's JSON form.

@@ -33,13 +33,13 @@ pub use refusal::Refusal;
 pub use start::Start;
 
 use crate::assess::{Finding, Membership, OperationKind};
-use crate::canonical;
 use crate::hook::Hook;
 use crate::host_facts::installation::Installation;
 use crate::policy::Policy;
 use crate::request::{Certificates, Finish, NodeRef, Request};
-use crate::schema::{self, ReadError};
 use crate::topology::{Address, ClusterId, Gateway, HostName, NodeId, StartMode, StoreId};
+use crate::util::canonical;
+use crate::util::schema::{self, ReadError};
 
 /// Schema id of a plan's JSON form.
 pub const SCHEMA: &str = "kwdb-scale.plan/v1";

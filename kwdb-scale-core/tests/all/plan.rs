@@ -6,7 +6,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan, PlanError, diff};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Finish, Goal, Options, Redistribution};
-use kwdb_scale_core::schema::ReadError;
+use kwdb_scale_core::util::schema::ReadError;
 use support::{Cluster, plan, reach, replace, scale_in, scale_out};
 
 fn plan_for(cluster: &Cluster, operation: Goal, options: Options) -> Plan {

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kwdb_scale_core::canonical::sha256_hex;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::ports::{
     AuthorityFacts, CertificateControl, CertificateFacts, CertificateState, CertifyHost, PortError,
     PortErrorKind,
 };
 use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::util::canonical::sha256_hex;
 
 use super::{SimHost, World};
 use crate::model::Security;

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use kwdb_scale_core::file::read_credentials;
 use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::secret::Secret;
+use kwdb_scale_core::util::file::read_credentials;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 

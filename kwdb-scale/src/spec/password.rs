@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale_core::file::read_credentials;
 use kwdb_scale_core::secret::Secret;
+use kwdb_scale_core::util::file::read_credentials;
 
 use super::paths::path_to_read;
 

@@ -10,13 +10,13 @@ use super::recipe::Place;
 use super::recipe::{Recipe, data_directories, recipe};
 use super::remote::{Account, Remote, lines};
 use super::unit::Tools;
-use crate::canonical::sha256_hex;
 use crate::host_facts::installation::{
     InstallAction, InstallHost, Installation, NewContainer, NewPath, Obstacle, PathKind,
 };
 use crate::hosts::reply::{Reply, keyed};
 use crate::ports::{HostTransport, PortError, PortErrorKind};
 use crate::topology::Address;
+use crate::util::canonical::sha256_hex;
 
 /// The file in which plans of older versions set `vm.max_map_count`.
 const SYSCTL_FILE: &str = "/etc/sysctl.d/60-kaiwudb.conf";

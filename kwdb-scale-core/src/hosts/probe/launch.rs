@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::items::Facts;
-use crate::canonical::sha256_hex;
 use crate::fact::Fact;
 use crate::host_facts::logout::Logout;
 use crate::host_facts::{DEFAULT_STORE, Limit, Setup, StartLine, Surroundings, text};
 use crate::start_command::compose::{Compose, ComposeCommand};
 use crate::start_command::{Arguments, Environment, LISTENERS, SharedFlags, file_name, is_in_shell, split};
+use crate::util::canonical::sha256_hex;
 
 /// Defines the shell functions `environment`, `compose` and `drop_ins`.
 pub(super) const SCRIPT: &str = include_str!("launch.sh");

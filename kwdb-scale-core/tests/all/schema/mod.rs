@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use kwdb_scale_core::execute::{Progress, journal};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan, PlanError};
-use kwdb_scale_core::schema::ReadError;
+use kwdb_scale_core::util::schema::ReadError;
 use serde_json::{Value, json};
 
 use self::samples::{

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale_core::canonical::sha256_hex;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::util::canonical::sha256_hex;
 
 use super::run::{Finished, run_transfer};
 use super::script::mark;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::string::FromUtf8Error;
 use std::time::Duration;
 
-use kwdb_scale::core::file::read_up_to;
 use kwdb_scale::core::ports::Command;
+use kwdb_scale::core::util::file::read_up_to;
 
 use crate::cli::ExecArgs;
 use crate::failure::Failure;

@@ -189,7 +189,7 @@ fn keys_that_fit_their_certificates_are_not_damaged() {
 fn only_the_key_of_the_ca_is_reported_with_a_digest() {
     let Some(scratch) = scratch_with_key_pairs("digest") else { return };
     let content = fs::read(scratch.path("certs/ca.key")).unwrap();
-    let sum = crate::canonical::sha256_hex(&content);
+    let sum = crate::util::canonical::sha256_hex(&content);
 
     for shell in shells() {
         let dir = probe_certificates(&shell, &scratch);
