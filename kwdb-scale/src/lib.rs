@@ -275,13 +275,11 @@ mod review;
 
 mod network;
 mod operation;
-mod outage;
+
+mod inspect;
 mod ownership;
-mod status;
 
 mod journals;
-mod rows;
-mod safety;
 
 mod rewrite;
 
@@ -336,6 +334,10 @@ pub use draft::Draft;
 pub use error::{Error, ErrorReason};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
+pub use inspect::outage::{Outage, OutageAdvice, OutageHost};
+pub use inspect::rows::RowStatus;
+pub use inspect::safety::{StopRequest, WipeRequest};
+pub use inspect::status::{NodeStatus, RangeStatus, Status, Unwatched};
 pub use kwdb_scale_core::assess::{Finding, Risk, Severity, risks};
 pub use kwdb_scale_core::comparison::{Comparison, Crash, FailedCount, ShortReplica};
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
@@ -359,14 +361,10 @@ pub use kwdb_scale_core::words::in_words;
 pub use operation::{
     Leftover, Operation, Proof, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
 };
-pub use outage::{Outage, OutageAdvice, OutageHost};
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
 pub use rewrite::{Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
-pub use rows::RowStatus;
-pub use safety::{StopRequest, WipeRequest};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,
 };
-pub use status::{NodeStatus, RangeStatus, Status, Unwatched};

@@ -13,7 +13,7 @@ use super::reader::read_localities;
 use super::{Controller, Decision, Desired, Overview, service};
 use crate::error::Error;
 use crate::history::{History, Past, Revision};
-use crate::status::Status;
+use crate::inspect::status::Status;
 
 /// A conclusion, with the facts on which it rests.
 pub(super) struct Appraisal {

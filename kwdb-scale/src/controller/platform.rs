@@ -13,7 +13,7 @@ use kwdb_scale_core::request::{OldData, Options, ShortReplicas};
 use kwdb_scale_core::topology::HostName;
 
 use super::Report;
-use crate::status::NodeStatus;
+use crate::inspect::status::NodeStatus;
 
 /// The service behind a [`Controller`](super::Controller): it knows the desired members, and receives the
 /// reports.

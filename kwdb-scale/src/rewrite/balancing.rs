@@ -10,7 +10,7 @@ use super::{OnProgress, RewriteProgress, Rewritten};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::Past;
-use crate::rows::Seen;
+use crate::inspect::rows::Seen;
 
 impl Cluster {
     /// Follows a rewrite that has left the tables of `seen` equal.

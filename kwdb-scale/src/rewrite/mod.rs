@@ -38,8 +38,8 @@ use self::survey::Nodes;
 use self::watch::Watch;
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::inspect::rows::{RowStatus, Seen};
 use crate::operation::find_node;
-use crate::rows::{RowStatus, Seen};
 
 type OnProgress<'a> = &'a mut (dyn FnMut(RewriteProgress) + Send);
 

@@ -21,7 +21,7 @@ use super::statements::{Sessions, Setback, Statements, Target, ranges_of};
 use super::survey::Nodes;
 use super::watch::Watch;
 use crate::access::session::{Part, Read};
-use crate::rows::{Counts, SeenTable};
+use crate::inspect::rows::{Counts, SeenTable};
 
 /// A search can miss an hour by chance, so a table whose counts still differ gets a second one.
 const PASSES: usize = 2;

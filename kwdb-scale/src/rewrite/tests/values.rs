@@ -8,7 +8,7 @@ use kwdb_scale_sim::model::ZoneTarget;
 
 use super::replicas::{OnReplicas, Replicas, Rows};
 use super::*;
-use crate::rows::Counts;
+use crate::inspect::rows::Counts;
 
 const DEVICES: usize = 10;
 /// Each device has a row at every tenth minute of three hours, and at each of the last ten seconds.

@@ -19,7 +19,7 @@ use super::{Draft, Gap, SOON};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Why};
-use crate::rows::OnProgress;
+use crate::inspect::rows::OnProgress;
 
 const WATCHDOGS: &str =
     "a watchdog such as cron or monit is not seen, and would make the wiped machine join again";
