@@ -22,10 +22,10 @@ use kwdb_scale_sql::Secure;
 use crate::access::{Access, Hosts, Supplied};
 use crate::cluster::{Cluster, Extras};
 use crate::error::Error;
+use crate::history::ownership::Ownership;
+use crate::history::store::Store;
 use crate::hooks::{Hooks, Runner};
-use crate::ownership::Ownership;
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
-use crate::store::Store;
 
 /// Builds a [`Cluster`] from a configuration, with custom ports, journals and checks.
 #[must_use]

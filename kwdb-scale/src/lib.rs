@@ -273,36 +273,26 @@ mod builder;
 
 mod review;
 
-mod network;
 mod operation;
 
 mod inspect;
-mod ownership;
-
-mod journals;
 
 mod rewrite;
 
 mod access;
-mod admission;
 mod cluster;
 pub mod controller;
-mod doubted_ranges;
 mod draft;
 mod error;
-mod extent;
 mod history;
 mod hooks;
-mod identity;
 #[cfg(test)]
 mod mutation;
 mod progress;
 #[cfg(test)]
 mod property;
 mod spec;
-mod store;
 mod text;
-mod validate;
 
 #[doc = include_str!("../GUIDE.md")]
 pub mod guide {}

@@ -2,6 +2,7 @@
 
 pub(crate) mod expected;
 mod inspector;
+pub(crate) mod network;
 pub(crate) mod session;
 mod supplied;
 mod transport;
@@ -30,7 +31,7 @@ pub(crate) use supplied::Supplied;
 pub(crate) use transport::Hosts;
 
 use crate::error::Error;
-use crate::ownership::deciding_seeds;
+use crate::history::ownership::deciding_seeds;
 use crate::spec::{Control, Resolved, Sql};
 
 /// The deadline for the SQL login after the TCP connection is established.

@@ -11,8 +11,8 @@ use kwdb_scale_core::topology::ClusterId;
 use tokio::sync::watch;
 
 use super::{Alert, Decision};
-use crate::admission::Admission;
 use crate::cluster::Cluster;
+use crate::cluster::admission::Admission;
 use crate::error::Error;
 use crate::operation::Operation;
 

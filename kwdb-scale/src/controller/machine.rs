@@ -7,8 +7,8 @@ use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::Objection;
+use crate::access::network::{is_own_address, resolve};
 use crate::cluster::Cluster;
-use crate::network::{is_own_address, resolve};
 
 /// The worth of a host's `transport` and `ssh` as signs of its machine.
 #[derive(Clone, Copy, PartialEq)]

@@ -16,10 +16,10 @@ use kwdb_scale_core::start_command::StartCommand;
 use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use toml::Table;
 
+use crate::access::network::{is_own_address, resolve};
 use crate::builder::ClusterBuilder;
+use crate::cluster::identity::greet_member;
 use crate::error::Error;
-use crate::identity::greet_member;
-use crate::network::{is_own_address, resolve};
 use crate::spec::{ClusterSpec, HostSpec, Transport};
 use host::HostDraft;
 use kwdb_scale_core::kwbase::TrySudo;

@@ -2,14 +2,17 @@
 
 mod balancing;
 mod crashes;
+pub(crate) mod extent;
 mod hold;
 pub(crate) mod initiator;
 mod journal_id;
 mod outlook;
+pub(crate) mod ownership;
 mod past;
 mod read;
 mod revision;
 pub(crate) mod row_evidence;
+pub(crate) mod store;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use std::sync::Arc;
 use kwdb_scale_core::execute::{Changed, End, Ledger};
 use kwdb_scale_core::topology::{Address, ClusterId};
 
-use crate::ownership::members_before;
+use crate::history::ownership::members_before;
 
 pub(crate) use crashes::KnownCrash;
 pub(crate) use journal_id::{new_journal_id, truncate_name};

@@ -113,7 +113,7 @@ impl Cluster {
         }
         match (local()?, shared) {
             (None, Err(error)) if !self.bypasses_store() => {
-                Err(Error::port("the progress cannot be read", crate::store::tag_store_error(error)))
+                Err(Error::port("the progress cannot be read", crate::history::store::tag_store_error(error)))
             }
             (found, _) => Ok(found),
         }

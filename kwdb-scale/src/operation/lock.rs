@@ -14,7 +14,7 @@ use tracing::Instrument as _;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::store::Store;
+use crate::history::store::Store;
 
 const CLAIM_RETRY: Duration = Duration::from_millis(500);
 const OTHERS_ARE_OUT: &str = "the store's lock keeps other machines out now";

@@ -23,7 +23,7 @@ use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history::{self, Past, Revision, Why};
-use crate::validate::must_be_acceptable;
+use crate::review::validate::must_be_acceptable;
 
 type WorkUnderLock<'a, E> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), E>> + Send + 'a>;
 

@@ -23,10 +23,10 @@ use super::lock::HeldLock;
 use super::spawn::Run;
 use crate::access::expected;
 use crate::cluster::Cluster;
+use crate::cluster::journals::damage_error;
 use crate::error::Error;
 use crate::history::{self, History, Past};
-use crate::journals::damage_error;
-use crate::validate::validate_plan;
+use crate::review::validate::validate_plan;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Configuration {

@@ -7,9 +7,9 @@ use kwdb_scale_core::plan::cure::Cure;
 use super::handle::Operation;
 use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
+use crate::cluster::journals::damage_error;
 use crate::error::Error;
 use crate::history::{Past, Why};
-use crate::journals::damage_error;
 
 /// # Finding unfinished operations
 impl Cluster {

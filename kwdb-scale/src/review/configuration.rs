@@ -12,8 +12,8 @@ use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
 use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 
+use crate::access::network::resolve;
 use crate::cluster::Cluster;
-use crate::network::resolve;
 use crate::spec::Resolved;
 
 impl Cluster {

@@ -12,11 +12,11 @@ use kwdb_scale_core::request::{OldData, Request};
 use kwdb_scale_core::topology::{Address, HostName, NodeClass};
 
 use crate::cluster::Cluster;
+use crate::cluster::journals::damage_error;
 use crate::error::Error;
-use crate::extent::Extent;
+use crate::history::extent::Extent;
 use crate::history::row_evidence::add_fuller_copies;
 use crate::history::{FinishedOperations, History, Past};
-use crate::journals::damage_error;
 
 fn has_old_data(observation: &Observation, host: &HostName) -> bool {
     let Some(Fact::Known(facts)) = observation.hosts.get(host) else {

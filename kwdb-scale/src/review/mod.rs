@@ -7,6 +7,7 @@ mod forecast;
 mod inputs;
 mod request;
 mod shared_rows;
+pub(crate) mod validate;
 mod waiting;
 
 use std::time::Duration;
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::Past;
-use crate::validate::{must_be_acceptable, validate_plan};
+use crate::review::validate::{must_be_acceptable, validate_plan};
 
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;

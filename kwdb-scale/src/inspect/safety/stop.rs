@@ -17,8 +17,8 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::{Draft, Gap, SOON, objection};
 use crate::cluster::Cluster;
+use crate::cluster::identity::greet_member;
 use crate::error::Error;
-use crate::identity::greet_member;
 use crate::review::OnWait;
 
 const VACUUM_UNKNOWN: &str = "it is unknown whether a vacuum runs";

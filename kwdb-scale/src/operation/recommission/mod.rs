@@ -15,9 +15,9 @@ use serde::Serialize;
 
 use super::handle::Operation;
 use crate::cluster::Cluster;
+use crate::cluster::journals::damage_error;
 use crate::error::Error;
 use crate::history::{History, Past};
-use crate::journals::damage_error;
 use crate::progress::trace_warning;
 use marks::{is_marked, list_ids};
 

@@ -1,5 +1,10 @@
 //! The [`Cluster`] handle, and the methods that observe a cluster.
 
+pub(crate) mod admission;
+mod doubted_ranges;
+pub(crate) mod identity;
+pub(crate) mod journals;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
@@ -26,15 +31,15 @@ use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName};
 
 use crate::access::{Access, expected, no_journal};
-use crate::admission::Admission;
-use crate::doubted_ranges::DoubtedRanges;
+use crate::cluster::admission::Admission;
+use crate::cluster::doubted_ranges::DoubtedRanges;
 use crate::error::Error;
-use crate::extent::Extent;
 use crate::history::FinishedOperations;
+use crate::history::extent::Extent;
+use crate::history::ownership::Ownership;
+use crate::history::store::Store;
 use crate::hooks::Runner;
-use crate::ownership::Ownership;
 use crate::progress::LastStarted;
-use crate::store::Store;
 use crate::text;
 
 /// The deadline for optional reads, whose results only improve advice.

@@ -19,7 +19,7 @@ use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeClass};
 use kwdb_scale_local::FileJournals;
 
-use crate::extent::{Extent, RECENT_JOURNALS};
+use crate::history::extent::{Extent, RECENT_JOURNALS};
 
 type Addresses = BTreeSet<Address>;
 

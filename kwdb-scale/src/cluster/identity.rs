@@ -14,11 +14,11 @@ use kwdb_scale_local::FileJournals;
 
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::error::Error;
-use crate::extent::Extent;
+use crate::history::extent::Extent;
+use crate::history::ownership::Owner;
+use crate::history::store::StoreOwner;
 use crate::history::{History, Past};
-use crate::ownership::Owner;
 use crate::progress::Snapshot;
-use crate::store::StoreOwner;
 
 /// # Telling clusters apart
 impl Cluster {
