@@ -18,8 +18,8 @@ use crate::topology::{NodeClass, NodeId};
 /// every range of the cluster must have a quorum.
 ///
 /// Two gateways must have answered if at least two members are left. While `ts.raft_log.sync_period` is above
-/// zero, the answer is no for a node that is not in [`Details::stopped`], because its disk may hold the only
-/// copy of time-series rows.
+/// zero, the answer is no unless [`Details::journals`] lists the node as stopped, because its disk may hold the
+/// only copy of time-series rows.
 pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = safe_to_move(obs, nodes);
     for message in last_copies(obs, details, &answer.nodes.clone()) {
