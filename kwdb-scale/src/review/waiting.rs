@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::assess::{Finding, Retry, Severity, assess_with, for_observation};
-use kwdb_scale_core::observe::{ObserveOptions, observe, observe_details};
+use kwdb_scale_core::observe::{ObserveOptions, observe};
 use kwdb_scale_core::ports::{Clock, PortError};
 use kwdb_scale_core::request::Request;
 
@@ -74,16 +75,14 @@ impl Cluster {
         Box::pin(async move {
             let facts = self.ports().facts;
             let options = ObserveOptions { request: Some(request.clone()), ..ObserveOptions::default() };
-            let reading = async {
-                let observation = observe(&*facts, None, &options).await.ok()?;
-                Some((observe_details(&*facts, &observation).await, observation))
-            };
-            let reading = tokio::time::timeout(self.0.access.observe_deadline(), reading);
-            let Ok(Some((details, observation))) = reading.await else { return Vec::new() };
+            let observing =
+                tokio::time::timeout(self.0.access.observe_deadline(), observe(&*facts, None, &options));
+            let Ok(Ok(observation)) = observing.await else { return Vec::new() };
 
+            // The details are not read, so their refusals cannot pass here, and the next full review decides on them.
             let still_applies =
                 |now: &&Finding| now.may_pass() && refusals.iter().any(|before| before.check == now.check);
-            assess_with(&observation, &details, request, self.policy())
+            assess_with(&observation, &Details::default(), request, self.policy())
                 .refusals()
                 .filter(still_applies)
                 .cloned()

@@ -455,7 +455,7 @@ async fn source_that_does_not_count_rows_lets_no_node_join() {
 
     let stopped = plant.start(Change::add(["n9"])).await.wait().await.unwrap_err();
 
-    assert!(stopped.to_string().contains("no such query"), "{stopped}");
+    assert!(stopped.to_string().contains("could not be counted"), "{stopped}");
     assert_eq!(plant.cluster.status().await.unwrap().members, 3);
 }
 
