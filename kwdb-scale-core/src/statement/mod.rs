@@ -674,7 +674,7 @@ pub fn encode(
     }
 
     let mut encoded = Vec::new();
-    for cells in encode_cells(query, rows) {
+    for cells in encode_cells(rows) {
         let present = Some("true".to_owned());
         let mut row = head.clone();
         row.push(present);
@@ -693,46 +693,38 @@ pub fn encode(
     (columns, encoded)
 }
 
-/// Formats the values of each row as text, without the leading columns that `encode` adds. Returns no rows if
-/// `rows` is not of the kind that `query` gives.
-fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
-    match (query, rows) {
-        (Query::Cluster, Rows::Cluster(row)) => vec![row::cluster_cells(row)],
-        (Query::Liveness, Rows::Liveness(rows)) => rows.iter().map(row::liveness_cells).collect(),
-        (Query::Nodes, Rows::Nodes(rows)) => rows.iter().map(row::node_cells).collect(),
-        (Query::Stores, Rows::Stores(rows)) => rows.iter().map(row::store_cells).collect(),
-        (Query::Ranges | Query::RangesOn { .. }, Rows::Ranges(rows)) => {
-            rows.iter().map(row::range_cells).collect()
-        }
-        (Query::ReplicaCounts(_), Rows::ReplicaCounts(rows)) => {
+/// Formats the values of each row as text, without the leading columns that `encode` adds.
+fn encode_cells(rows: &Rows) -> Vec<Vec<Option<String>>> {
+    match rows {
+        Rows::Cluster(row) => vec![row::cluster_cells(row)],
+        Rows::Liveness(rows) => rows.iter().map(row::liveness_cells).collect(),
+        Rows::Nodes(rows) => rows.iter().map(row::node_cells).collect(),
+        Rows::Stores(rows) => rows.iter().map(row::store_cells).collect(),
+        Rows::Ranges(rows) => rows.iter().map(row::range_cells).collect(),
+        Rows::ReplicaCounts(rows) => {
             rows.iter().map(|r| vec![Some(r.store_id.0.to_string()), Some(r.replicas.to_string())]).collect()
         }
-        (Query::LeasesOf(_) | Query::Touch { .. }, Rows::Leases(rows)) => {
-            rows.iter().map(row::lease_cells).collect()
-        }
-        (Query::Zones, Rows::Zones(rows)) => rows.iter().map(row::zone_cells).collect(),
-        (Query::Jobs, Rows::Jobs(rows)) => rows.iter().map(row::job_cells).collect(),
-        (Query::Settings(_) | Query::StoredSettings(_), Rows::Settings(rows)) => {
+        Rows::Leases(rows) => rows.iter().map(row::lease_cells).collect(),
+        Rows::Zones(rows) => rows.iter().map(row::zone_cells).collect(),
+        Rows::Jobs(rows) => rows.iter().map(row::job_cells).collect(),
+        Rows::Settings(rows) => {
             rows.iter().map(|r| vec![Some(r.name.clone()), Some(r.value.clone())]).collect()
         }
-        (Query::StartFlags, Rows::StartFlags(rows)) => rows.iter().map(row::start_flags_cells).collect(),
-        (Query::Streams, Rows::Streams(rows)) => rows.iter().map(row::stream_cells).collect(),
-        (Query::Moves { .. }, Rows::Moves(rows)) => rows.iter().map(row::move_cells).collect(),
-        (Query::Connections, Rows::Connections(rows)) => rows.iter().map(row::connections_cells).collect(),
-        (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
-        (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
-        (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
-        (Query::RowCounts(_), Rows::RowCounts(rows)) => rows.iter().map(row::row_count_cells).collect(),
-        (Query::Columns(_), Rows::Columns(rows)) => rows.iter().map(row::column_cells).collect(),
-        (Query::Retentions, Rows::Retentions(ids)) => {
-            ids.iter().map(|id| vec![Some(id.to_string())]).collect()
-        }
-        (Query::RangeLog { .. }, Rows::RangeLog(log)) => row::range_log_cells(log),
-        (Query::Abandoned, Rows::Abandoned(rows)) => rows
+        Rows::StartFlags(rows) => rows.iter().map(row::start_flags_cells).collect(),
+        Rows::Streams(rows) => rows.iter().map(row::stream_cells).collect(),
+        Rows::Moves(rows) => rows.iter().map(row::move_cells).collect(),
+        Rows::Connections(rows) => rows.iter().map(row::connections_cells).collect(),
+        Rows::Sizes(rows) => rows.iter().map(row::size_cells).collect(),
+        Rows::Statements(rows) => rows.iter().map(row::statements_cells).collect(),
+        Rows::Blocks(rows) => rows.iter().map(row::blocks_cells).collect(),
+        Rows::RowCounts(rows) => rows.iter().map(row::row_count_cells).collect(),
+        Rows::Columns(rows) => rows.iter().map(row::column_cells).collect(),
+        Rows::Retentions(ids) => ids.iter().map(|id| vec![Some(id.to_string())]).collect(),
+        Rows::RangeLog(log) => row::range_log_cells(log),
+        Rows::Abandoned(rows) => rows
             .iter()
             .map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::format_timestamp)])
             .collect(),
-        _ => Vec::new(),
     }
 }
 

@@ -268,6 +268,13 @@ fn escapes_quotes_in_sql_literals() {
 }
 
 #[test]
+fn every_query_of_the_details_is_recognised() {
+    for query in crate::assess::details::QueriedFacts::QUERIES {
+        assert_eq!(query_of(&sql(&query)), Some(query));
+    }
+}
+
+#[test]
 fn other_sql_is_not_recognised_as_a_query() {
     assert_eq!(query_of("SELECT 1"), None);
 

@@ -69,8 +69,8 @@ impl Cluster {
                 Rows::RowCounts(counts.collect::<Result<Vec<_>, _>>()?.concat())
             }
             Query::Streams => Rows::Streams(self.stream_rows()?),
-            // The simulator cannot answer a query that a newer core has added.
-            _ => return Err(QueryError::Hang),
+            // `Query` is open to new variants, so the compiler cannot demand an answer for each.
+            _ => return Err(QueryError::Syntax),
         };
         Ok(Answer { gateway: gateway.clone(), server_time: self.now(), rows })
     }

@@ -142,7 +142,7 @@ enum Cause {
     Asked,
 }
 
-/// An input that checks need. `execute/io/inputs.rs` gathers these.
+/// An input that checks need. `observe/inputs.rs` gathers these.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Input {
     /// The SQL part of an observation.
