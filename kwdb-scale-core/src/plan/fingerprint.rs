@@ -156,7 +156,7 @@ impl Fingerprint {
                 }
                 // The node was already leaving, so no plan depends on it.
                 (Some(was), None) if was.class == NodeClass::Leaving => {}
-                (Some(was), None) => compare(what("class"), was.class.to_string(), "gone".into()),
+                (Some(was), None) => compare(what("class"), was.class.to_string(), "no longer there".into()),
                 (None, Some(is)) => compare(what("class"), "not there".into(), is.class.to_string()),
                 (None, None) => {}
             }

@@ -344,6 +344,18 @@ async fn failed_query_for_a_vacuum_is_a_no_and_is_waited_for() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn question_about_the_host_of_a_removed_node_names_the_id_that_gets_an_answer() {
+    let cluster = Cluster::simulated(&World::started(4));
+    let plan = cluster.plan(kwdb_scale::Change::remove(["n4"])).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    let error = cluster.ok_to_stop(["n4"]).await.unwrap_err();
+
+    assert!(error.to_string().contains("its node 4 is removed, so ask about the id 4"), "{error}");
+    assert!(cluster.ok_to_stop([NodeId(4)]).await.unwrap().is_yes());
+}
+
 #[tokio::test]
 async fn states_of_many_ranges_get_the_time_that_a_slow_link_needs() {
     // Three nodes share 60 kB a second, and the state of a range has about 1 kB.

@@ -66,11 +66,16 @@ impl Cluster {
             }
             if nodes.is_empty() {
                 // An id would be answered for that node's own host, and not for a copy of its store.
-                let cure = match question {
-                    Question::SafeToWipe => {
+                let cure = match (question, hosts.removed_from(host).last()) {
+                    (Question::SafeToWipe, _) => {
                         "to learn whose data it has, or whether that is a copy, check a scale-out by it"
+                            .to_owned()
                     }
-                    _ => "give the node id",
+                    // The machine may run a node under another address by now, so its name gets no yes.
+                    (_, Some(removed)) => {
+                        format!("its {} is removed, so ask about the id {}", removed.id, removed.id.0)
+                    }
+                    (_, None) => "give the node id".to_owned(),
                 };
                 let why = format!("no node of the cluster advertises the address of host {host}; {cure}");
                 return Err(Error::port(question.name(), PortError::new(PortErrorKind::UnknownNode, why)));
