@@ -37,12 +37,12 @@ pub(crate) async fn rewrite_rows(ui: &Ui, global: &Global, request: Request) -> 
     // The comparison can take hours, so say first what would keep it from leading to a rewrite.
     let observation = cluster.observe().await?;
     must_all_exist(&trusted, &cluster, &observation)?;
-    if is_balancing_on(&observation) {
+    if observation.has_series() && is_balancing_on(&observation) {
         ui.say(format_args!(
             "if a replica turns out to be short, a rewrite needs: SET CLUSTER SETTING {TS_REBALANCE} = false;"
         ));
     }
-    if !yes && !ui.can_ask {
+    if observation.has_series() && !yes && !ui.can_ask {
         ui.say("there is no terminal to ask on, so this only compares counts; pass --yes to compare values and write rows");
     }
 
