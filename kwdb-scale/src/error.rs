@@ -1,8 +1,10 @@
 //! Errors and their cures.
 
 use std::fmt;
+use std::time::Duration;
 
 use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::plan::{Refusal, Violation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
@@ -10,7 +12,10 @@ use kwdb_scale_core::topology::ClusterId;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::next::Next;
 use crate::spec::SpecError;
+
+const USUAL_RETRY: Duration = Duration::from_secs(15);
 
 /// An error from a call on a cluster. The cluster was not changed, except by a
 /// [recommission](crate::Cluster::recommission) that has failed half-way.
@@ -108,6 +113,30 @@ pub enum ErrorReason {
 }
 
 impl Error {
+    /// Returns what an unattended service should do.
+    pub fn next(&self) -> Next {
+        match (self, self.reason()) {
+            // A plan has no journal, so another one would count the same member again.
+            (Self::Refused(refusal), _)
+                if refusal.findings.iter().any(|found| found.check == CRASH_CHECK) =>
+            {
+                Next::CallPerson
+            }
+            (Self::Ended(_), _) | (_, Some(ErrorReason::Closed)) => Next::Leave,
+            (_, Some(ErrorReason::Outdated)) => Next::RetryAfter(Duration::ZERO),
+            _ if self.is_transient() => Next::RetryAfter(self.longest_wait().unwrap_or(USUAL_RETRY)),
+            _ => Next::CallPerson,
+        }
+    }
+
+    fn longest_wait(&self) -> Option<Duration> {
+        let waits = self.cures().into_iter().filter_map(|cure| match cure {
+            Cure::Wait(time) => Some(time),
+            _ => None,
+        });
+        waits.max()
+    }
+
     /// Returns the possible actions. Empty if the message already names the cure.
     ///
     /// For [`Error::Unfinished`] these are resuming and undoing.
@@ -176,7 +205,7 @@ impl Error {
         }
     }
 
-    /// Returns a JSON object with `kind`, `reason`, `transient`, `message` and `cures`, and `findings` for a
+    /// Returns a JSON object with `kind`, `reason`, `transient`, `message`, `next` and `cures`, and `findings` for a
     /// refusal.
     pub fn to_json(&self) -> Value {
         let mut object = json!({
@@ -184,6 +213,7 @@ impl Error {
             "reason": self.reason(),
             "transient": self.is_transient(),
             "message": self.to_string(),
+            "next": self.next(),
             "cures": self.cures(),
         });
         if let Self::Refused(refusal) = self

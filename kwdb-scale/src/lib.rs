@@ -18,6 +18,7 @@
 //! * A [`Change`] becomes a [`Plan`], which runs as an [`Operation`] and reports each [`Event`].
 //! * An [`Error`] says why nothing was started, and has a [`Cure`].
 //! * [`Stopped`] says why an operation has ended early, and [`Unfinished`] resumes or undoes it.
+//! * [`Next`] says what to do after either of those.
 //! * [`Hooks`] tell your load balancer when a node comes or goes.
 //!
 //! The crate needs a tokio runtime, is tested only on Linux, and manages hosts that run Linux. It is not on
@@ -288,6 +289,7 @@ mod history;
 mod hooks;
 #[cfg(test)]
 mod mutation;
+mod next;
 mod progress;
 #[cfg(test)]
 mod property;
@@ -348,6 +350,7 @@ pub use kwdb_scale_core::secret::Secret;
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::warning::{Warning, WarningKind};
 pub use kwdb_scale_core::words::in_words;
+pub use next::Next;
 pub use operation::{
     Leftover, Operation, Proof, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
 };

@@ -13,6 +13,7 @@ mod read;
 mod revision;
 pub(crate) mod row_evidence;
 pub(crate) mod store;
+pub(crate) mod unattended;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -80,6 +80,8 @@ pub struct Past {
     pub(crate) withdrawn_at: Option<Timestamp>,
     /// The number of runs in which the current step has failed.
     pub(crate) failures: usize,
+    /// The number of runs that have stopped by themselves in the current step, for any reason.
+    pub(super) stops: usize,
     /// Its last run has stopped for short replicas.
     pub(crate) is_stopped_for_rows: bool,
     pub(super) crash_records: CrashRecords,
@@ -139,6 +141,7 @@ impl Past {
             hold_token: hold_token(id, &ledger, &records),
             withdrawn_at: records.iter().find(|entry| is_withdrawal(&entry.record)).map(|entry| entry.at),
             failures: count_failures(&records),
+            stops: count_stops(&records),
             is_stopped_for_rows: records.last_chunk().is_some_and(is_stop_for_rows),
             crash_records: CrashRecords::of(&records),
             records: records.len(),
@@ -336,6 +339,15 @@ fn count_failures(records: &[JournalRecord]) -> usize {
         }
     }
     failures
+}
+
+fn count_stops(records: &[JournalRecord]) -> usize {
+    let newest_first = records.iter().rev().map(|entry| &entry.record);
+    let of_step = newest_first.take_while(|record| !matches!(record, Record::StepDone { .. }));
+
+    let requested = [StopReason::Cancelled, StopReason::Suspended, StopReason::Shutdown];
+    let is_own_stop = |record: &&Record| matches!(record, Record::Ended { end: End::Stopped(stopped) } if !requested.contains(&stopped.reason));
+    of_step.filter(is_own_stop).count()
 }
 
 /// Returns an operation's running time and the times of its steps. The time between a stop and a resume is

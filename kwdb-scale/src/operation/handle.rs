@@ -15,7 +15,9 @@ use super::outcome::{Proof, Stopped};
 use super::pause_request::{may_suspend, must_be_no_repair};
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::error::Error;
+use crate::history::unattended::next_by_ledger;
 use crate::history::{Outlook, Why};
+use crate::next::Next;
 use crate::progress::{Event, Events, SharedRun, Snapshot};
 
 /// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does
@@ -32,7 +34,7 @@ pub struct Operation(Arc<Handle>);
 struct Handle {
     shared: Arc<SharedRun>,
     cluster: Cluster,
-    outlook: OnceCell<Arc<Outlook>>,
+    outlook: OnceCell<(Arc<Outlook>, Next)>,
 }
 
 impl Cluster {
@@ -308,13 +310,13 @@ impl Operation {
 
     async fn explain_stop(&self, end: End) -> Stopped {
         let id = self.id();
-        let outlook = self.0.outlook.get_or_init(|| self.read_outlook(&id, &end)).await.clone();
-        Stopped { id, end, outlook, warnings: self.warnings().into(), cause: None }
+        let (outlook, next) = self.0.outlook.get_or_init(|| self.read_outlook(&id, &end)).await.clone();
+        Stopped { id, end, outlook, next, warnings: self.warnings().into(), cause: None }
     }
 
     /// Works out what can be done after `end`. Does without the history or the cluster if they cannot be
     /// read.
-    fn read_outlook<'a>(&'a self, id: &'a str, end: &'a End) -> BoxFuture<'a, Arc<Outlook>> {
+    fn read_outlook<'a>(&'a self, id: &'a str, end: &'a End) -> BoxFuture<'a, (Arc<Outlook>, Next)> {
         Box::pin(async move {
             let mut ledger = Ledger::clone(&self.ledger());
             ledger.ended = Some(end.clone());
@@ -327,13 +329,23 @@ impl Operation {
 
             let observation = match why {
                 None => None,
-                // If it was paused or interrupted before it marked a node, the outlook needs no observation.
-                Some(Why::Paused | Why::Interrupted) if ledger.marked.is_empty() => None,
+                // Before a mark, only a repair depends on the cluster, because its lost node may have returned.
+                Some(Why::Paused | Why::Interrupted)
+                    if ledger.marked.is_empty() && !ledger.plan.marks_dead_nodes() =>
+                {
+                    None
+                }
                 // Do not observe after a panic: the port would probably panic again.
                 Some(Why::Stopped(StopReason::Panicked)) => None,
                 Some(_) => cluster.observe_briefly().await,
             };
-            Arc::new(history.outlook_of(id, &ledger, why, observation.as_ref()))
+
+            // The journal decides, because only that is left after a restart.
+            let next = match history.get(id) {
+                Some(past) => history.next_for(past, observation.as_ref(), cluster.ports().clock.now()),
+                None => next_by_ledger(&ledger, why, 1),
+            };
+            (Arc::new(history.outlook_of(id, &ledger, why, observation.as_ref())), next)
         })
     }
 

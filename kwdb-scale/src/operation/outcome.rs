@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::error::Error;
 use crate::history::Outlook;
+use crate::next::Next;
 
 /// The evidence that an operation reached its end state, as reported by the remaining members. For an undo,
 /// the list of what was restored.
@@ -62,6 +63,7 @@ pub struct Stopped {
     pub(super) id: String,
     pub(super) end: End,
     pub(super) outlook: Arc<Outlook>,
+    pub(super) next: Next,
     pub(super) warnings: Arc<[Warning]>,
     /// The error that kept an undo from starting.
     pub(super) cause: Option<Arc<Error>>,
@@ -101,6 +103,11 @@ impl Stopped {
         self.cause.as_deref()
     }
 
+    /// Returns what an unattended service should do.
+    pub fn next(&self) -> Next {
+        self.cause.as_ref().map_or(self.next, |cause| cause.next())
+    }
+
     /// Returns the possible actions. If a person has to act before the operation can continue, that comes
     /// first.
     pub fn cures(&self) -> Vec<Cure> {
@@ -117,11 +124,12 @@ impl Stopped {
         &self.warnings
     }
 
-    /// Returns a JSON object with `id`, `message`, `cures`, `end` and `warnings`.
+    /// Returns a JSON object with `id`, `message`, `next`, `cures`, `end` and `warnings`.
     pub fn to_json(&self) -> Value {
         json!({
             "id": self.id,
             "message": self.to_string(),
+            "next": self.next(),
             "cures": self.cures(),
             "end": self.end,
             "warnings": self.warnings(),

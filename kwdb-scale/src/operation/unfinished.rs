@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::cluster::journals::damage_error;
 use crate::error::Error;
 use crate::history::{Past, Why};
+use crate::next::Next;
 
 /// # Finding unfinished operations
 impl Cluster {
@@ -51,6 +52,7 @@ impl Cluster {
         let mut list = history.unfinished();
         list.retain(|past| past.why() != Some(Why::Running));
         let observation = if list.is_empty() { None } else { self.observe_briefly().await };
+        let now = self.ports().clock.now();
 
         let mut unfinished = Vec::new();
         for past in list {
@@ -58,6 +60,7 @@ impl Cluster {
             let Some(why) = outlook.why else { continue };
             unfinished.push(Unfinished {
                 why,
+                next: history.next_for(past, observation.as_ref(), now),
                 cures: outlook.cures,
                 past: past.clone(),
                 cluster: self.clone(),
@@ -72,6 +75,7 @@ impl Cluster {
 pub struct Unfinished {
     past: Past,
     why: Why,
+    next: Next,
     cures: Vec<Cure>,
     cluster: Cluster,
 }
@@ -86,6 +90,11 @@ impl Unfinished {
     /// Returns the reason why it has not ended.
     pub fn why(&self) -> Why {
         self.why
+    }
+
+    /// Returns what an unattended service should do with it.
+    pub fn next(&self) -> Next {
+        self.next
     }
 
     /// Returns the possible actions, as [`History::outlook`](crate::History::outlook) lists them.

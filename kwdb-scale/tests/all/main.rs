@@ -26,6 +26,7 @@ mod lost_machines;
 mod machine;
 mod mocks;
 mod network;
+mod next;
 mod ok_to_stop;
 mod outage;
 mod outage_report;

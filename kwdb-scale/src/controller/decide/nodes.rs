@@ -121,7 +121,7 @@ impl Situation<'_> {
         self.history.unfinished().into_iter().any(|past| {
             let has_marked = past.ledger().marked.contains(&node.id) && node.class == NodeClass::Leaving;
             let is_held = self.hold_of(past).is_some();
-            let repairs = is_repair(past) && !self.has_lost_node_returned(past);
+            let repairs = is_repair(past) && !past.has_lost_node_returned(self.observation, self.now);
             past.ledger().plan.change.remove.contains(&node.id) && (repairs || has_marked || is_held)
         })
     }

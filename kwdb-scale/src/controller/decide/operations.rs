@@ -1,9 +1,6 @@
 //! Decides about operations that have not ended.
 
-use kwdb_scale_core::execute::Cancel;
-use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::plan::Step;
-use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::journals::is_by_controller;
@@ -11,6 +8,7 @@ use super::{Situation, await_retry};
 use crate::controller::limits::later;
 use crate::controller::memory::deaths;
 use crate::controller::{Alert, Decision, Wait};
+use crate::history::unattended::allow_resume;
 use crate::history::{Past, Why};
 
 impl Situation<'_> {
@@ -50,42 +48,15 @@ impl Situation<'_> {
             return Some(hold);
         }
 
-        let ledger = past.ledger();
-        let would_continue_plan = ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending();
-        let is_newest =
-            matches!(self.history.newest_unfinished(), Ok(Some(newest)) if newest.id() == past.id());
-        let is_abandoned = !is_newest && !is_by_controller(past);
-        let needs_consent = ledger.plan.consent().is_some();
+        let is_abandoned = !self.history.is_newest_unfinished(past) && !is_by_controller(past);
+        let needs_consent = past.ledger().plan.consent().is_some();
+        let needs_approval = past.would_continue_plan() && (is_abandoned || needs_consent);
 
-        let mut cures = self.history.outlook(past, Some(self.observation)).cures;
-        if would_continue_plan && self.has_lost_node_returned(past) {
-            cures.retain(|cure| matches!(cure, Cure::Undo(_)));
-        }
-
-        let needs_approval = would_continue_plan && (is_abandoned || needs_consent);
-
-        // The guard gives up if members keep failing during a removal. Each further attempt can cost live
-        // replicas, so a person decides.
-        let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
-        if can_resume && !ledger.has_guard_given_up() && !needs_approval {
+        let cures = self.history.unattended_cures(past, Some(self.observation), self.now);
+        if allow_resume(&cures, past) && !needs_approval {
             return None;
         }
         Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
-    }
-
-    /// Returns `true` if a node that the repair `past` takes for lost has run since that began, and is not
-    /// marked. If the repair were resumed, it would remove the node at its next reboot.
-    pub(super) fn has_lost_node_returned(&self, past: &Past) -> bool {
-        // Liveness records use the cluster's clock, so shift the repair's start if that is ahead of ours. If
-        // it seems behind, the reading may just have been slow, so nothing is shifted.
-        let ahead_by = self.observation.server_time.known().map(|time| time.duration_since(self.now));
-        let began = later(past.began(), ahead_by.and_then(|time| time.try_into().ok()).unwrap_or_default());
-
-        let gone = past.ledger().plan.gone();
-        gone.iter().filter_map(|id| self.observation.nodes.get(id)).any(|node| {
-            let has_run = node.expiration.known().is_some_and(|end| *end > began);
-            has_run && node.decommissioning == Fact::Known(false)
-        })
     }
 
     /// Decides whether to resume an operation now or later. One that has stopped by itself waits for a delay,
