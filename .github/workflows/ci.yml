@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The slow tests need Debian's packages, and root with namespaces and cgroups. Their daemons need an init that reaps them.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       # Overlay mounts cannot be made on the container's own overlay.
       volumes: [/tmp]

@@ -5,7 +5,7 @@ use kwdb_scale_core::ports::{Clock, async_trait};
 use tokio::time::{Duration, Instant, sleep};
 
 /// Maximum length of one sleep. Longer waits read the clock again in between.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+const LONGEST_SLEEP: Duration = Duration::from_hours(1);
 
 /// A clock that never jumps. It reads the wall clock once when it is created and then adds monotonic time, so
 /// later changes to the wall clock do not affect it. Time while the machine is suspended does not count.

@@ -33,7 +33,7 @@ use rustls_pki_types::pem::PemObject;
 pub(crate) const CA_HOURS: u64 = 87_840;
 /// Default `--lifetime` of node and client certificates, in hours.
 pub(crate) const CERT_HOURS: u64 = 43_920;
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn from_hours(hours: u64) -> Duration {
     Duration::from_secs(hours * HOUR.as_secs())

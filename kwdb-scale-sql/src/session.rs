@@ -11,7 +11,7 @@ use crate::connection::{Connection, TextRows};
 use crate::source::SqlSource;
 
 /// The time of a statement, unless the source has a longer deadline.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+const STATEMENT_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// The connection of a rewrite of rows. It logs no statement, because one may hold a user's values.
 pub struct RewriteSession {

@@ -40,7 +40,7 @@ impl ServerCertVerifier for StoreVerifier {
         let Ok(certificate) = Certificate::from_der(presented) else {
             return Err(refusal);
         };
-        let fields = &certificate.tbs_certificate;
+        let fields = certificate.tbs_certificate();
         check_format(fields, name)?;
 
         if self.trusted.iter().any(|trusted| trusted == presented) {
@@ -50,7 +50,7 @@ impl ServerCertVerifier for StoreVerifier {
             return Ok(ServerCertVerified::assertion());
         }
 
-        if matches!(fields.get(), Ok(Some((_is_critical, BasicConstraints { ca: true, .. })))) {
+        if matches!(fields.get_extension(), Ok(Some((_is_critical, BasicConstraints { ca: true, .. })))) {
             let text = "its certificate is marked as a CA, and is not among the trusted ones; configure that \
                         very certificate as the server's CA, or reissue it with CA:FALSE";
             return Err(Error::General(text.to_owned()));
@@ -83,9 +83,9 @@ impl ServerCertVerifier for StoreVerifier {
 
 /// Says what to reissue if the certificate has an old format, which psql accepts and rustls does not.
 fn check_format(fields: &TbsCertificate, name: &ServerName<'_>) -> Result<(), Error> {
-    let fault = if fields.version == Version::V1 {
+    let fault = if fields.version() == Version::V1 {
         "has X.509 version 1"
-    } else if matches!(fields.get::<SubjectAltName>(), Ok(None)) {
+    } else if matches!(fields.get_extension::<SubjectAltName>(), Ok(None)) {
         "has a name only in its CN"
     } else {
         return Ok(());
@@ -99,8 +99,8 @@ fn check_format(fields: &TbsCertificate, name: &ServerName<'_>) -> Result<(), Er
 }
 
 fn check_dates(fields: &TbsCertificate, time: UnixTime) -> Result<(), CertificateError> {
-    let not_before = UnixTime::since_unix_epoch(fields.validity.not_before.to_unix_duration());
-    let not_after = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
+    let not_before = UnixTime::since_unix_epoch(fields.validity().not_before.to_unix_duration());
+    let not_after = UnixTime::since_unix_epoch(fields.validity().not_after.to_unix_duration());
 
     if time < not_before {
         return Err(CertificateError::NotValidYetContext { time, not_before });
@@ -112,8 +112,8 @@ fn check_dates(fields: &TbsCertificate, time: UnixTime) -> Result<(), Certificat
 }
 
 fn check_purpose(fields: &TbsCertificate) -> Result<(), CertificateError> {
-    // The patterns make `get` look up the extension `ExtendedKeyUsage`. Without it, every purpose is allowed.
-    match fields.get() {
+    // The patterns make `get_extension` look up the extension `ExtendedKeyUsage`. Without it, every purpose is allowed.
+    match fields.get_extension() {
         Ok(None) => Ok(()),
         Ok(Some((_is_critical, ExtendedKeyUsage(purposes)))) if purposes.contains(&ID_KP_SERVER_AUTH) => {
             Ok(())

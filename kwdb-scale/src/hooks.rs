@@ -13,7 +13,7 @@ use kwdb_scale_core::hook::{Hook, HookNode};
 use kwdb_scale_core::ports::{HookRunner, PortError, PortErrorKind};
 use kwdb_scale_core::words::panic_message;
 
-pub(crate) const DEADLINE: Duration = Duration::from_secs(5 * 60);
+pub(crate) const DEADLINE: Duration = Duration::from_mins(5);
 
 /// The result of a hook. The error is shown and journalled, so it must not contain secrets.
 pub type HookResult = Result<(), Box<dyn Error + Send + Sync>>;

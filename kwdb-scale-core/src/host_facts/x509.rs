@@ -117,7 +117,7 @@ impl Certificate {
     }
 
     fn from_x509(x509: &x509_cert::Certificate) -> Result<Self, x509_cert::der::Error> {
-        let body = &x509.tbs_certificate;
+        let body = x509.tbs_certificate();
         let alt_names = decode_extension::<SubjectAltName>(body, oid::SUBJECT_ALT_NAME)?;
         let constraints = decode_extension::<BasicConstraints>(body, oid::BASIC_CONSTRAINTS)?;
         let purposes = decode_extension::<ExtendedKeyUsage>(body, oid::EXTENDED_KEY_USAGE)?;
@@ -125,18 +125,17 @@ impl Certificate {
         let authority_key = decode_extension::<AuthorityKeyIdentifier>(body, oid::AUTHORITY_KEY)?;
 
         let common_name_id = ObjectIdentifier::new(oid::COMMON_NAME)?;
-        let mut attributes = body.subject.0.iter().flat_map(|set| set.0.iter());
-        let common_name = attributes.find(|attribute| attribute.oid == common_name_id);
+        let common_name = body.subject().iter().find(|attribute| attribute.oid == common_name_id);
 
         Ok(Self {
-            subject: body.subject.to_string(),
+            subject: body.subject().to_string(),
             common_name: common_name.map(|a| String::from_utf8_lossy(a.value.value()).into_owned()),
-            issuer: body.issuer.to_string(),
+            issuer: body.issuer().to_string(),
             names: alt_names
                 .map(|SubjectAltName(names)| names.iter().filter_map(dns_name_or_ip).collect())
                 .unwrap_or_default(),
-            not_before: to_timestamp(body.validity.not_before)?,
-            not_after: to_timestamp(body.validity.not_after)?,
+            not_before: to_timestamp(body.validity().not_before)?,
+            not_after: to_timestamp(body.validity().not_after)?,
             is_ca: constraints.is_some_and(|c| c.ca),
             purposes: purposes.map(|ExtendedKeyUsage(ids)| ids.iter().map(ToString::to_string).collect()),
             fingerprint: sha256_hex(x509.to_der()?),
@@ -200,12 +199,12 @@ impl Certificate {
     }
 }
 
-fn decode_extension<'a, T: Decode<'a>>(
+fn decode_extension<'a, T: Decode<'a, Error = x509_cert::der::Error>>(
     body: &'a x509_cert::TbsCertificate,
     id: &str,
 ) -> Result<Option<T>, x509_cert::der::Error> {
     let id = ObjectIdentifier::new(id)?;
-    let extension = body.extensions.iter().flatten().find(|extension| extension.extn_id == id);
+    let extension = body.extensions().into_iter().flatten().find(|extension| extension.extn_id == id);
     extension.map(|extension| T::from_der(extension.extn_value.as_bytes())).transpose()
 }
 

@@ -385,10 +385,8 @@ fn assert_agrees_with_oracle(spec: &Spec) -> Result<Outcome, TestCaseError> {
     }
 
     // Regardless of the individual checks, an accepted change must be safe.
-    for range in 0..cluster.ranges.len() {
-        prop_assert!(
-            oracle.live_voters(range) * 2 > u32::try_from(cluster.ranges[range].replicas.len()).unwrap()
-        );
+    for (index, range) in cluster.ranges.iter().enumerate() {
+        prop_assert!(oracle.live_voters(index) * 2 > u32::try_from(range.replicas.len()).unwrap());
     }
     if matches!(kind, OperationKind::In | OperationKind::Replace) {
         prop_assert!(oracle.live_after() >= MIN_MEMBERS);

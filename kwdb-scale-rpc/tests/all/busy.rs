@@ -3,7 +3,6 @@ use crate::idle_time::count_only_idle_time;
 use crate::sim;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -74,7 +73,7 @@ impl Fake {
                     let cut = Arc::clone(&cut_for_service);
                     async move {
                         if request.uri().path().ends_with("/Health") {
-                            return Ok::<_, Infallible>(grpc_response(&[]));
+                            return Ok::<_, !>(grpc_response(&[]));
                         }
                         calls.fetch_add(1, Ordering::SeqCst);
                         let reply = {
@@ -143,12 +142,12 @@ struct Framed {
 
 impl hyper::body::Body for Framed {
     type Data = hyper::body::Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: std::pin::Pin<&mut Self>,
         _: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Option<Result<hyper::body::Frame<Self::Data>, Infallible>>> {
+    ) -> std::task::Poll<Option<Result<hyper::body::Frame<Self::Data>, !>>> {
         if let Some(bytes) = self.data.take() {
             return std::task::Poll::Ready(Some(Ok(hyper::body::Frame::data(bytes.into()))));
         }

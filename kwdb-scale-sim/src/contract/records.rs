@@ -162,7 +162,7 @@ async fn held_lock_is_denied_to_everyone(first: &dyn OperationLock, second: &dyn
 /// Checks `extend`. A lock may not support it, or may have no end at all.
 async fn extended_lease_ends_later(held: &dyn LockGuard) {
     let before = held.held_until();
-    let one_day = Duration::from_secs(24 * 3600);
+    let one_day = Duration::from_hours(24);
 
     match held.extend(one_day).await {
         Err(error) => assert_eq!(error.kind(), PortErrorKind::Unsupported, "{error}"),

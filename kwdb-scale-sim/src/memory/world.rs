@@ -343,7 +343,7 @@ impl World {
     /// world.follow_tokio_time();
     ///
     /// let before = world.now();
-    /// tokio::time::sleep(Duration::from_secs(3600)).await;
+    /// tokio::time::sleep(Duration::from_hours(1)).await;
     /// assert!(world.now() >= before + Duration::from_secs(3599));
     /// # }
     /// ```

@@ -1,7 +1,6 @@
 //! A node's admin service over the model: gRPC on the same port as SQL. Its errors and their messages are
 //! those observed on KWDB V3.2.1.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -41,7 +40,7 @@ impl NodeServer {
         let admin = Admin { server: Arc::clone(&self), caller };
         let service = service_fn(move |request| {
             let admin = admin.clone();
-            async move { Ok::<_, Infallible>(admin.serve(request).await) }
+            async move { Ok::<_, !>(admin.serve(request).await) }
         });
         let connection =
             http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service);

@@ -20,7 +20,7 @@ use crate::model_support::SYSTEM_RANGES;
 use crate::planning::plan;
 
 const MIB: u64 = 1 << 20;
-const TIME_TO_SETTLE: Duration = Duration::from_secs(4 * 3600);
+const TIME_TO_SETTLE: Duration = Duration::from_hours(4);
 const NO_MEASUREMENTS: Option<&Measured> = None;
 
 /// The size of a cluster and of its table. With zero ranges, there is no table.
@@ -41,7 +41,7 @@ fn settled_world(config: Config, Size { nodes, ranges, bytes_per_range }: Size) 
     // The cluster is settled once no replica has moved for an hour.
     loop {
         let moved = world.cluster().replicas_added();
-        world.advance(Duration::from_secs(3600));
+        world.advance(Duration::from_hours(1));
         if world.cluster().replicas_added() == moved {
             break;
         }
@@ -214,7 +214,7 @@ async fn forecast_from_an_earlier_removal_allows_for_dropped_replicas() {
     // Use the real times: 34 s in all, of which 4 s went on samples to confirm that the node was empty.
     first_removal.took = SignedDuration::from_secs(34);
     first_removal.samples = SignedDuration::from_secs(4);
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
 
     let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
     let forecast = forecast(&observation, &plan, Some(&Measured::by(vec![first_removal])));

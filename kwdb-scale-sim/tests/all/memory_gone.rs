@@ -22,7 +22,7 @@ use crate::planning::plan;
 use crate::property::sweep;
 
 const MOVE_TIME_SERIES_OFF_DEAD_NODES: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
-const TIME_TO_SETTLE: Duration = Duration::from_secs(3600);
+const TIME_TO_SETTLE: Duration = Duration::from_hours(1);
 const TIME_TO_LOSE_LIVENESS: Duration = Duration::from_secs(20);
 
 fn address(n: u16) -> Address {

@@ -23,7 +23,7 @@ use crate::planning::plan;
 use crate::property::sweep;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const TIME_TO_SETTLE: Duration = Duration::from_secs(5 * 60);
+const TIME_TO_SETTLE: Duration = Duration::from_mins(5);
 
 fn kwbase(world: &World) -> Kwbase<SimTransport> {
     let hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();

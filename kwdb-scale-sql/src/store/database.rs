@@ -221,8 +221,7 @@ impl Database {
 
         let connection = match self.tls.clone() {
             Some((mut tls, name)) => {
-                let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut tls, &name);
-                let tls = tls.map_err(|e| self.error(PortErrorKind::Tls, e.to_string()))?;
+                let Ok(tls) = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut tls, &name);
                 let connected = config.connect_raw(stream, tls).await;
                 connected.map(|(client, io)| Connection::start(client, io, &self.address))
             }

@@ -274,13 +274,13 @@ const DEV_NULL_ADVICE: &str = "which is unknown, and the known_hosts file /dev/n
 fn append_line(file: &Path, line: &str) -> io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt;
     let mut file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(file)?;
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if file.metadata()?.len() > 0 {
         file.seek(SeekFrom::End(-1))?;
         file.read_exact(&mut last)?;
     }
 
-    let text = if last == [b'\n'] { line.to_owned() } else { format!("\n{line}") };
+    let text = if last == *b"\n" { line.to_owned() } else { format!("\n{line}") };
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }

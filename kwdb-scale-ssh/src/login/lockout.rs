@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use crate::config::SshHost;
 
 /// The time for which a rejected password is held back. It is also the period in which pam_faillock counts.
-const SUSPENSION: Duration = Duration::from_secs(15 * 60);
+const SUSPENSION: Duration = Duration::from_mins(15);
 /// The number of rejections that suspend a password for all hosts, if none accepts it.
 const MOST_REJECTIONS: usize = 2;
 /// The time after an acceptance for which hosts get the password at once. It may have been changed later.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 const MINUTE: Duration = Duration::from_secs(60);
-pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(super) const DAY: Duration = Duration::from_hours(24);
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest delay of a retry, in intervals.
 const LONGEST_DELAY: u32 = 30;

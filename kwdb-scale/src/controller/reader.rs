@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::history::{FinishedOperations, History, Revision};
 
 /// The time after which the ranges are scanned again, although nothing else has changed.
-const SCAN_AFTER: Duration = Duration::from_secs(3600);
+const SCAN_AFTER: Duration = Duration::from_hours(1);
 
 #[derive(Default)]
 pub(super) struct Reader {

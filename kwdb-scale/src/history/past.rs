@@ -325,7 +325,7 @@ fn is_stop_for_rows([previous, last]: &[JournalRecord; 2]) -> bool {
 /// the step.
 fn count_failures(records: &[JournalRecord]) -> usize {
     let mut failures = 0;
-    for pair in records.windows(2).filter_map(<[_]>::first_chunk::<2>) {
+    for pair in records.array_windows() {
         let [_, entry] = pair;
         match &entry.record {
             Record::Admitted | Record::StepDone { .. } => failures = 0,

@@ -311,7 +311,7 @@ impl Operation {
     async fn explain_stop(&self, end: End) -> Stopped {
         let id = self.id();
         let (outlook, next) = self.0.outlook.get_or_init(|| self.read_outlook(&id, &end)).await.clone();
-        Stopped { id, end, outlook, next, warnings: self.warnings().into(), cause: None }
+        Stopped { id, end: Box::new(end), outlook, next, warnings: self.warnings().into(), cause: None }
     }
 
     /// Works out what can be done after `end`. Does without the history or the cluster if they cannot be

@@ -1,6 +1,5 @@
 //! Takes the operation lock and shares it with the executor.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,19 +108,15 @@ impl Cluster {
     /// Keeps trying to take the shared store's lock for a repair that runs on a local journal, so that no
     /// other machine starts an operation. Publishes each change of the result. It never returns, and does
     /// nothing for other operations.
-    pub(super) async fn keep_others_out(&self, publish: impl Fn(Progress)) -> Infallible {
-        let Some(claim) = self.0.extras.store.as_ref().and_then(Store::claim) else {
-            return pending().await;
-        };
+    pub(super) async fn keep_others_out(&self, publish: impl Fn(Progress)) -> ! {
+        let Some(claim) = self.0.extras.store.as_ref().and_then(Store::claim) else { pending().await };
 
         let mut reported = None;
         loop {
             // Once the store answers, it may turn out to belong to another cluster. `store` then returns
             // `None`.
             self.identify_store().await;
-            let Some(store) = self.store() else {
-                return pending().await;
-            };
+            let Some(store) = self.store() else { pending().await };
 
             let warning = claim.hold_lock(&**store).await.err().map(|error| lock_warning(&error));
             if warning != reported {

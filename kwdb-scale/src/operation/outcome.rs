@@ -61,7 +61,7 @@ impl fmt::Display for Proof {
 #[derive(Clone)]
 pub struct Stopped {
     pub(super) id: String,
-    pub(super) end: End,
+    pub(super) end: Box<End>,
     pub(super) outlook: Arc<Outlook>,
     pub(super) next: Next,
     pub(super) warnings: Arc<[Warning]>,
@@ -83,7 +83,7 @@ impl Stopped {
     /// Returns the reason for the stop. Returns `None` if the operation was undone, or completed before it
     /// could be undone.
     pub fn reason(&self) -> Option<StopReason> {
-        match &self.end {
+        match self.end() {
             End::Stopped(stopped) => Some(stopped.reason),
             End::Done(_) | End::Undone(_) => None,
         }
@@ -92,7 +92,7 @@ impl Stopped {
     /// Returns the facts behind the stop and what the operation has changed, one per line. After an undo,
     /// returns what was restored.
     pub fn evidence(&self) -> &[String] {
-        match &self.end {
+        match self.end() {
             End::Stopped(stopped) => &stopped.evidence,
             End::Done(lines) | End::Undone(lines) => lines,
         }
@@ -139,7 +139,7 @@ impl Stopped {
 
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.cause, &self.end) {
+        match (&self.cause, self.end()) {
             (Some(cause), _) => write!(f, "the undo did not begin: {cause}"),
             (None, End::Done(_)) => f.write_str("the operation was done before it could be undone"),
             (None, End::Stopped(stopped)) => CoreStopped { evidence: Vec::new(), ..stopped.clone() }.fmt(f),

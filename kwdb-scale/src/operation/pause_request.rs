@@ -3,7 +3,6 @@
 //! Another process asks by creating a file beside the operation lock. The operation confirms by removing it.
 //! Another machine asks through the shared store.
 
-use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -64,7 +63,7 @@ pub(super) async fn listen_for_requests(
     store: Option<&dyn SharedStore>,
     ask_store_now: &Notify,
     canceller: &Canceller,
-) -> Infallible {
+) -> ! {
     let local = async {
         let Some(directory) = directory else { return };
         loop {

@@ -58,8 +58,8 @@ impl Task {
         // run.
         let end = tokio::select! {
             biased;
-            never = listening => match never {},
-            never = locking => match never {},
+            never = listening => never,
+            never = locking => never,
             end = self.run(&ask_store_now) => end,
         };
         self.close(&end).await;

@@ -14,8 +14,8 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, HostName, NodeId, Past, async_
 use tempfile::TempDir;
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 /// The token that the build of commit 60d1aeaa has offered for the removal that was undone. Services keep
 /// tokens in their inventory.
 const RELEASE_TOKEN: &str = "20261123T130456.764Z-1";

@@ -14,7 +14,7 @@ async fn plan_and_forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast
 #[tokio::test]
 async fn first_removal_is_forecast_from_the_settings_to_within_a_factor_of_two() {
     let world = World::started(7);
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
     let cluster = Cluster::simulated(&world);
 
     let (plan, forecast) = plan_and_forecast(&cluster, Change::remove(["n7"])).await;
@@ -31,7 +31,7 @@ async fn first_removal_is_forecast_from_the_settings_to_within_a_factor_of_two()
 #[tokio::test]
 async fn second_removal_is_forecast_from_the_first() {
     let world = World::started(7);
-    let settle = || world.advance(Duration::from_secs(3600));
+    let settle = || world.advance(Duration::from_hours(1));
     settle();
     let cluster = Cluster::simulated(&world);
     let first = cluster.plan(Change::remove(["n7"])).await.unwrap();
@@ -50,7 +50,7 @@ async fn second_removal_is_forecast_from_the_first() {
 async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     let world = World::started(5);
     world.add_host(SimHost::numbered(6));
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
     let cluster = Cluster::simulated(&world);
     let (plan, forecast) = plan_and_forecast(&cluster, Change::add(["n6"])).await;
     let expected_replicas = *forecast.replicas.known().unwrap();
@@ -72,7 +72,7 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
 #[tokio::test]
 async fn empty_plan_is_forecast_to_move_nothing() {
     let world = World::started(6);
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
     let cluster = Cluster::simulated(&world);
 
     // A list of the present members changes nothing.

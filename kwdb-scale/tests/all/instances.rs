@@ -196,7 +196,7 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
         |world| drop(world.cluster().recommission(&GATEWAY.into(), &[NodeId(6)]));
     let someone_decommissions_n5: Disturb =
         |world| drop(world.cluster().decommission(&GATEWAY.into(), &[NodeId(5)]));
-    let wait_reaches_its_limit: Disturb = |world| world.advance(Duration::from_secs(25 * 60));
+    let wait_reaches_its_limit: Disturb = |world| world.advance(Duration::from_mins(25));
 
     let cases = [
         (member_dies, "n2 (node 2) is down"),

@@ -386,7 +386,7 @@ async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     plan.policy.poll = SignedDuration::from_secs(20);
 
     let mut operation = Operation::begin(plan, world.ports()).await.unwrap();
-    let until = world.now() + Duration::from_secs(3600);
+    let until = world.now() + Duration::from_hours(1);
     while world.now() < until {
         operation.advance(Duration::from_secs(60)).await;
         assert_eq!(operation.ledger().ended, None::<End>, "the scale-in must still run");

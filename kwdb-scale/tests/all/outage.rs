@@ -171,12 +171,12 @@ async fn removal_succeeds_with_a_short_lease_that_can_be_extended() {
 #[tokio::test]
 async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs() {
     // The longest action is the stop of the node. Its deadline is 12 minutes, with a margin of 30 s.
-    let too_short: BeforeEachRecord = |state, _, _| state.fixed_lease = Some(Duration::from_secs(5 * 60));
+    let too_short: BeforeEachRecord = |state, _, _| state.fixed_lease = Some(Duration::from_mins(5));
     let (_, result) = remove_n5_with(too_short).await;
     let stopped = result.unwrap_err();
     assert!(stopped.to_string().contains("make it last 12m 30s"), "{stopped}");
 
-    let long_enough: BeforeEachRecord = |state, _, _| state.fixed_lease = Some(Duration::from_secs(13 * 60));
+    let long_enough: BeforeEachRecord = |state, _, _| state.fixed_lease = Some(Duration::from_mins(13));
     let (_, result) = remove_n5_with(long_enough).await;
     result.unwrap();
 }

@@ -225,7 +225,7 @@ async fn outage_of_the_store_fails_with_store_down() {
     let cluster = ClusterBuilder::simulated(&world).store(store.clone()).build().await.unwrap();
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
 
-    store.fail_during(world.now()..world.now() + Duration::from_secs(3600));
+    store.fail_during(world.now()..world.now() + Duration::from_hours(1));
     assert_eq!(cluster.unfinished().await.unwrap_err().reason(), Some(ErrorReason::StoreDown));
     assert_eq!(cluster.progress().await.unwrap_err().reason(), Some(ErrorReason::StoreDown));
     assert_eq!(cluster.start(plan).await.unwrap_err().reason(), Some(ErrorReason::StoreDown));

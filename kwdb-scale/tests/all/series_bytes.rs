@@ -283,7 +283,7 @@ async fn uneven_shares_of_bytes_get_advice_only_if_the_disks_are_small() {
 
 #[tokio::test]
 async fn simulated_node_frees_the_files_of_moved_ranges_only_after_the_set_time() {
-    let kept_for = Duration::from_secs(2 * 3600);
+    let kept_for = Duration::from_hours(2);
     let world = SeriesCluster { members: 3, ranges: 20 }.with_empty_host();
     world.cluster().keep_series_files(kept_for);
     let before = used_on_old_nodes(&world);

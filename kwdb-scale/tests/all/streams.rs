@@ -285,7 +285,7 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
     let disabled_at = add_disabled_stream(&world);
 
     // An hour passes, so that the time of the change cannot be mistaken for `disabled_at`.
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
 
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(!warns_of_streams(&plan));

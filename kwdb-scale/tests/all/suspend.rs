@@ -25,7 +25,7 @@ fn six_members() -> World {
         .cluster()
         .create_table(TableSpec { bytes_per_range: 256 << 20, ..TableSpec::new("app", "rows", 100) })
         .unwrap();
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
     world.add_host(SimHost::numbered(7));
     world
 }

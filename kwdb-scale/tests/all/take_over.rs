@@ -223,7 +223,7 @@ async fn status_reports_no_decommission_as_unrecorded_while_the_store_is_down() 
     assert_eq!(cluster.status().await.unwrap().leaving_without_record, [NodeId(5)]);
 
     // Without the journals, it is unknown whether an operation has set the mark.
-    store.fail_during(world.now()..world.now() + Duration::from_secs(3600));
+    store.fail_during(world.now()..world.now() + Duration::from_hours(1));
     let status = cluster.status().await.unwrap();
     assert!(status.nodes.iter().any(|node| node.class == NodeClass::Leaving));
     assert!(status.leaving_without_record.is_empty());

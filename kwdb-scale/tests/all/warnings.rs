@@ -90,7 +90,7 @@ async fn successful_resume_clears_the_warnings_of_a_stopped_operation() {
 
     // Schedule a pause for tomorrow. The failed hook stops the operation long before that, so it also warns
     // that the pause will not happen.
-    operation.suspend_at(world.now() + Duration::from_secs(24 * 3600)).unwrap();
+    operation.suspend_at(world.now() + Duration::from_hours(24)).unwrap();
 
     let stopped = operation.wait().await.unwrap_err();
     assert_eq!(kinds(stopped.warnings()), [WarningKind::HookFailed, WarningKind::PauseMissed]);

@@ -13,7 +13,7 @@ use crate::large::PATIENCE;
 use crate::property::sweep;
 
 const RANGES: u32 = 120;
-const TIME_TO_SETTLE: Duration = Duration::from_secs(3 * 3600);
+const TIME_TO_SETTLE: Duration = Duration::from_hours(3);
 
 /// One letter for the zone of each host. The hosts are numbered from n1, members first.
 #[derive(Clone, Copy)]

@@ -18,7 +18,7 @@ use crate::promise::Promise;
 use crate::scene::Scene;
 
 /// A run that takes longer in virtual time counts as hanging.
-const LONGEST_RUN: Duration = Duration::from_secs(6 * 3600);
+const LONGEST_RUN: Duration = Duration::from_hours(6);
 const PLAN_PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) struct Planned {

@@ -405,9 +405,7 @@ fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
 /// (kwbase/Makefile).
 fn is_after_tag(build: &str) -> bool {
     let parts: Vec<&str> = build.split('-').collect();
-    parts
-        .windows(2)
-        .any(|pair| matches!(pair, [count, hash] if count.parse::<u32>().is_ok() && hash.starts_with('g')))
+    parts.array_windows().any(|[count, hash]| count.parse::<u32>().is_ok() && hash.starts_with('g'))
 }
 
 fn is_known_release(version: Version, build: &str) -> bool {

@@ -125,10 +125,9 @@ impl DirectoryContents {
 /// out.
 fn key_mismatches(reply: &Reply<'_>) -> Vec<String> {
     let mut mismatches = Vec::new();
-    for neighbours in reply.items().windows(2) {
+    for [first, second] in reply.items().array_windows() {
         // The script prints `Q<stem>`, and then `Kpair <result>` of comparing `<stem>.crt` with `<stem>.key`.
-        if let [first, second] = neighbours
-            && let Some(stem) = first.strip_prefix('Q')
+        if let Some(stem) = first.strip_prefix('Q')
             && let Some(comparison) = second.strip_prefix("Kpair ")
         {
             mismatches.extend(key_damage(stem, &parse_key_match(comparison)));

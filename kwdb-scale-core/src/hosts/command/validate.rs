@@ -58,10 +58,8 @@ impl KwbaseHost {
 
         let mut dirs = self.data_directories();
         dirs.sort_unstable();
-        for pair in dirs.windows(2) {
-            if let [dir, next] = pair
-                && dir == next
-            {
+        for [dir, next] in dirs.array_windows() {
+            if dir == next {
                 return self.reject(
                     "stores",
                     &format!("'{dir}' is named twice"),

@@ -232,7 +232,7 @@ mod tests {
                 let remote = &Remote {
                     transport: &breaking_link(reads, form),
                     host,
-                    deadline: Duration::from_secs(3600),
+                    deadline: Duration::from_hours(1),
                 };
                 let copier = Copier { model: remote, host: remote, began: Instant::now() };
                 copier.copy(&[Piece { path, bytes: 0..content.len() as u64 }]).now_or_never().unwrap()

@@ -15,7 +15,7 @@ use crate::topology::HostName;
 use crate::topology::version::Version;
 
 /// The period in which pam_faillock counts failures.
-const REFUSAL_LASTS: Duration = Duration::from_secs(15 * 60);
+const REFUSAL_LASTS: Duration = Duration::from_mins(15);
 
 /// Says when reading a host tries sudo, although the host's configuration does not enable it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -19,7 +19,7 @@ pub(crate) fn every_fault() -> [Fault; 6] {
         Fault::Fail(PortErrorKind::CommandFailed),
         Fault::LoseAnswer(PortErrorKind::ConnectionLost),
         Fault::LoseAnswer(PortErrorKind::Deadline),
-        Fault::Delay(Duration::from_secs(5 * 60)),
+        Fault::Delay(Duration::from_mins(5)),
         Fault::Twice,
     ]
 }

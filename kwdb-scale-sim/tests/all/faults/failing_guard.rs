@@ -15,7 +15,7 @@ use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
 use super::scene::{Crash, Moment, Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 use crate::property::sweep;
 
-const FOR_GOOD: Duration = Duration::from_secs(3600);
+const FOR_GOOD: Duration = Duration::from_hours(1);
 const STALL_MINUTES: i64 = 4;
 /// The record of the outcome of the guard's first recommission.
 const AFTER_FIRST_RECOMMISSION: Moment = Moment::Record(7);

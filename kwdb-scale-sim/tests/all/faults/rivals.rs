@@ -106,7 +106,7 @@ async fn run_both(world: &World, operators: &mut [Operator; 2], limit: Duration)
     }
 }
 
-const ONE_HOUR: Duration = Duration::from_secs(3600);
+const ONE_HOUR: Duration = Duration::from_hours(1);
 
 fn has_yielded(end: &Option<End>) -> bool {
     matches!(end, Some(End::Stopped(s)) if s.reason == StopReason::Yielded)

@@ -50,7 +50,7 @@ async fn scale_out_does_not_report_a_down_member_whose_ranges_are_repaired() {
     world.add_host(SimHost::numbered(5));
     run_to_done(&world, scale_out(&["n5"])).await;
     world.add_host(SimHost::numbered(6));
-    let time_to_repair = Duration::from_secs(3600);
+    let time_to_repair = Duration::from_hours(1);
     world.advance(time_to_repair);
 
     let report = run_to_done(&world, scale_out(&["n6"])).await.join("\n");
@@ -84,7 +84,7 @@ async fn adds_and_removes_the_same_host_twice() {
 async fn three_hours_after_the_removal_of_node_4() -> World {
     let world = settled_cluster(4);
     run_to_done(&world, scale_in(&[4])).await;
-    world.advance(Duration::from_secs(3 * 3600));
+    world.advance(Duration::from_hours(3));
     world
 }
 

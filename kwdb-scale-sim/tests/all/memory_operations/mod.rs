@@ -86,6 +86,6 @@ fn four_nodes_with_time_series_ranges(table_ranges: u32) -> World {
     let world = settled_cluster(4);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", table_ranges) };
     world.cluster().create_table(table).unwrap();
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
     world
 }

@@ -20,7 +20,7 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;
     let table = TableSpec { kind, bytes_per_range: rate * seconds, ..TableSpec::new("app", "large", ranges) };
     world.cluster().create_table(table).unwrap();
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
     world
 }
 
@@ -92,7 +92,7 @@ async fn join_waits_as_long_as_ranges_are_being_copied() {
     let table = TableSpec { bytes_per_range: rate * seconds_per_copy, ..TableSpec::new("app", "large", 12) };
     world.cluster().create_table(table).unwrap();
     set_replication_factor(&mut world.cluster(), ZoneTarget::Database("app".into()), 5);
-    let time_to_settle = Duration::from_secs(4 * 3600);
+    let time_to_settle = Duration::from_hours(4);
     world.advance(time_to_settle);
     world.add_host(SimHost::numbered(5));
 

@@ -99,8 +99,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         // After the protocol version come names and values, each ended by a NUL.
         let words: Vec<String> =
             body[4..].split(|b| *b == 0).map(|w| String::from_utf8_lossy(w).into_owned()).collect();
-        let pairs = words.chunks_exact(2).filter(|p| !p[0].is_empty());
-        let parameters: HashMap<_, _> = pairs.map(|p| (p[0].clone(), p[1].clone())).collect();
+        let pairs = words.as_chunks().0.iter().filter(|[name, _]| !name.is_empty());
+        let parameters: HashMap<_, _> = pairs.map(|[name, value]| (name.clone(), value.clone())).collect();
         self.note("startup");
         Ok(Some(parameters))
     }

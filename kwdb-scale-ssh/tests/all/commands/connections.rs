@@ -22,7 +22,7 @@ async fn an_idle_connection_is_closed() {
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     // Keepalives would time out while the clock runs ahead of the server.
     let mut limits = SshLimits::default();
-    limits.keepalive = Duration::from_secs(3600);
+    limits.keepalive = Duration::from_hours(1);
     let ssh = SshTransport::with_limits([(n1(), sshd.host())], limits).unwrap();
     let logins_after_pause = async |idle_seconds| {
         sh(&ssh, "true").await;

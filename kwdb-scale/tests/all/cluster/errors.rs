@@ -89,7 +89,7 @@ fn add_table_that_moves_slowly(world: &World) {
     let bytes_per_range = 200 * world.cluster().config().timings.snapshot_bytes_per_second;
     let table = TableSpec { bytes_per_range, ..TableSpec::new("app", "large", 12) };
     world.cluster().create_table(table).unwrap();
-    world.advance(Duration::from_secs(4 * 3600));
+    world.advance(Duration::from_hours(4));
 }
 
 #[tokio::test]

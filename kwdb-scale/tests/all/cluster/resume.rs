@@ -40,7 +40,7 @@ async fn resuming_finishes_the_same_operation_in_a_new_run() {
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     let before = paused.past().clone();
 
-    let ten_hours = Duration::from_secs(10 * 3600);
+    let ten_hours = Duration::from_hours(10);
     world.advance(ten_hours);
     let resumed = paused.resume().await.unwrap();
     resumed.wait().await.unwrap();
@@ -61,7 +61,7 @@ async fn history_shows_when_and_by_whom_an_operation_was_resumed() {
     let before = paused.past().clone();
     assert!(before.resumed().is_empty());
 
-    world.advance(Duration::from_secs(10 * 3600));
+    world.advance(Duration::from_hours(10));
     paused.resume().await.unwrap().wait().await.unwrap();
 
     let history = cluster.history().await.unwrap();
@@ -80,7 +80,7 @@ async fn duration_of_an_operation_omits_the_time_while_it_is_paused() {
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     let before = paused.past().clone();
 
-    let ten_hours = Duration::from_secs(10 * 3600);
+    let ten_hours = Duration::from_hours(10);
     world.advance(ten_hours);
     paused.resume().await.unwrap().wait().await.unwrap();
 

@@ -68,7 +68,7 @@ async fn undo_does_not_recommission_an_empty_node_that_is_down() {
     operation.stop().await.unwrap_err();
 
     // Both nodes become empty, and then n7 dies.
-    world.advance(Duration::from_secs(3600));
+    world.advance(Duration::from_hours(1));
     assert!(world.cluster().kill_node(&SimHost::numbered(7).address));
     let until_seen_down = Duration::from_secs(60);
     world.advance(until_seen_down);

@@ -27,11 +27,11 @@ use kwdb_scale::{
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// How long a node must be down before the controller replaces it: the default of `Limits::lost_after`.
 const UNTIL_LOST: Duration = HOUR;
 /// How long a host must be off the list before its removal: the default of `Limits::remove_after`.
-const UNTIL_REMOVED: Duration = Duration::from_secs(10 * 60);
+const UNTIL_REMOVED: Duration = Duration::from_mins(10);
 
 /// The service around the controller: its inventory, its fence and its hooks.
 #[derive(Default)]

@@ -15,7 +15,7 @@ use super::{HOUR, MINUTE, Scene, UNTIL_LOST};
 use crate::property::sweep;
 
 /// Enough time for the controller to give up a failing host, and to try others.
-const TIME_TO_TRY_HOSTS: Duration = Duration::from_secs(90 * 60);
+const TIME_TO_TRY_HOSTS: Duration = Duration::from_mins(90);
 
 #[derive(Debug)]
 struct BadHosts {

@@ -16,7 +16,7 @@ use crate::large::PATIENCE;
 
 pub(super) const GIB: u64 = 1 << 30;
 pub(super) const LARGE: u64 = 64 * GIB;
-const TIME_TO_SETTLE: Duration = Duration::from_secs(3600);
+const TIME_TO_SETTLE: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Machine {

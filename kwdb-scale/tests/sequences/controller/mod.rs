@@ -28,8 +28,8 @@ use crate::random::Random;
 use crate::scene::Scene;
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 
 const EVENTS: usize = 18;
 /// The time after the last event by which the budgets allow all that can be left to do.

@@ -23,11 +23,11 @@ use crate::random::Random;
 use crate::scene::Scene;
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 const ROUND: Duration = Duration::from_secs(600);
-const QUIET_DAYS: Duration = Duration::from_secs(15 * 24 * 3600);
+const QUIET_DAYS: Duration = Duration::from_hours(15 * 24);
 /// An incident may have to wait for the budgets of the next day.
-const LONGEST_INCIDENT: Duration = Duration::from_secs(48 * 3600);
+const LONGEST_INCIDENT: Duration = Duration::from_hours(48);
 
 pub(crate) fn choose_setup(seed: u64) -> Setup {
     let mut random = Random::new(seed);

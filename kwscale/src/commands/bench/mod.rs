@@ -28,7 +28,7 @@ use rig::Rig;
 /// Number of hosts of a scale-in or a scale-out. The last one leaves or joins.
 const HOSTS: usize = 4;
 /// Deadline for the cluster to settle, and for one change.
-const LONGEST: Duration = Duration::from_secs(3600);
+const LONGEST: Duration = Duration::from_hours(1);
 const POLL: Duration = Duration::from_secs(1);
 
 /// Runs `kwscale bench` on a new lab, and removes the lab however the measurement ends.

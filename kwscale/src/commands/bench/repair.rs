@@ -20,7 +20,7 @@ const UPTIME: Duration = Duration::from_secs(60);
 /// The time from the death until the change. A store's gossip lasts two minutes.
 const DEAD_FOR: Duration = Duration::from_secs(150);
 /// The documented commands are given up after this long.
-const LONGEST_BASELINE: Duration = Duration::from_secs(15 * 60);
+const LONGEST_BASELINE: Duration = Duration::from_mins(15);
 /// A range with fewer live replicas is at risk.
 const SAFE_REPLICAS: usize = 3;
 
