@@ -70,9 +70,9 @@ impl Crash {
     /// Says what a person should do with the node.
     pub fn cure(&self) -> String {
         let mut cure = String::from(if self.may_stay_off {
-            "read logs/TsEngine.log in its store; you may leave it off and replace it with --gone, and keep its store"
+            "read logs/errlog.log and logs/TsEngine.log in its store; you may leave it off and replace it with --gone, and keep its store"
         } else {
-            "a quorum needs it, so start it again; then read logs/TsEngine.log in its store"
+            "a quorum needs it, so start it again; then read logs/errlog.log and logs/TsEngine.log in its store"
         });
 
         cure.push_str(if self.has_other_holders {

@@ -323,6 +323,14 @@ pub enum Progress {
         /// Estimate of the time until all are counted.
         eta: Option<SignedDuration>,
     },
+    /// The progress of the whole operation, with its comparisons and its fixed waits. The crate `kwdb-scale` sends
+    /// it, at most every two seconds.
+    Overall {
+        /// The part that is done, from 0 to 1. It never falls.
+        fraction: f64,
+        /// Estimate of the time until the operation ends. `None` if there is no forecast.
+        eta: Option<SignedDuration>,
+    },
 }
 
 impl Progress {

@@ -18,8 +18,8 @@ mod state;
 mod steps;
 
 pub use crate::journal::{
-    self, Act, ActResult, Cancel, Certification, End, JournalRecord, Ledger, OutOfOrder, Purpose, Record,
-    SavedSetting, StopReason, Stopped, StreamGap,
+    self, Act, ActResult, Cancel, Certification, End, Estimate, JournalRecord, Ledger, OutOfOrder, Purpose,
+    Record, SavedSetting, StepTime, StopReason, Stopped, StreamGap,
 };
 pub use crate::observe::observe_details;
 pub use crate::ports::Ports;

@@ -123,7 +123,7 @@ fn hurry_after(drops: bool, measured: &Measured) -> f64 {
     measured.clock * if drops { HURRY_AFTER / 2.0 } else { HURRY_AFTER }
 }
 
-/// Estimates the duration of the plan. Also returns what the estimate is based on, such as "the servers'
+/// Estimates the time before the first step, and then that of each step. Also returns what the estimate is based on, such as "the servers'
 /// settings", which is empty if the duration is unknown. If `rate` is given, it is used in place of the
 /// cluster's recovery rate and rebalance rate.
 pub(super) fn estimate(
@@ -133,7 +133,7 @@ pub(super) fn estimate(
     amount: &Amount,
     measured: &Measured,
     rate: Option<u64>,
-) -> (Fact<SignedDuration>, String) {
+) -> (Fact<Vec<Seconds>>, String) {
     let (moves, bytes_to_copy) = match (moves, &amount.bytes) {
         (Fact::Known(moves), Fact::Known(bytes)) => (moves, *bytes as f64),
         (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => {
@@ -141,7 +141,7 @@ pub(super) fn estimate(
         }
     };
     if plan.is_empty() {
-        return (Fact::Known(SignedDuration::ZERO), "the plan, which has no steps".to_owned());
+        return (Fact::Known(Vec::new()), "the plan, which has no steps".to_owned());
     }
     if must_copy_dropped_range_to_new_node(obs, plan) {
         let why = "a new node cannot receive the ranges of a dropped time-series database";
@@ -175,9 +175,19 @@ pub(super) fn estimate(
         });
 
     let model = Model { speed, balance_speed, removal_factor: factor, until_repair, clock: measured.clock };
-    let seconds = total_seconds(obs, plan, moves, &model);
-    let duration = SignedDuration::try_from_secs_f64(seconds.round()).unwrap_or(SignedDuration::MAX);
-    (Fact::Known(duration), basis)
+    (Fact::Known(seconds_by_step(obs, plan, moves, &model)), basis)
+}
+
+/// The duration of one step, on the caller's clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Seconds {
+    pub(super) moving: f64,
+    pub(super) other: f64,
+}
+
+pub(super) fn total(steps: &[Seconds]) -> SignedDuration {
+    let seconds: f64 = steps.iter().map(|step| step.moving + step.other).sum();
+    SignedDuration::try_from_secs_f64(seconds.round()).unwrap_or(SignedDuration::MAX)
 }
 
 /// Returns `true` if a leaving node has a range of a dropped time-series database that only a new node could
@@ -204,56 +214,53 @@ struct Model {
     clock: f64,
 }
 
-/// Adds up the durations of the steps, in seconds on the caller's clock.
-fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -> f64 {
+fn seconds_by_step(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -> Vec<Seconds> {
     let Model { speed, balance_speed, removal_factor, until_repair, clock } = model;
     let policy = &plan.policy;
     let sampling = sampling_time(policy).as_secs_f64();
     let release = Capabilities::of(obs.version().known().copied());
     let expiry = f64::from(release.liveness_expiry_secs);
 
-    let mut server_seconds = 0.0;
-    let mut caller_seconds = COMMAND_SECONDS;
+    // `clock` is the speed of the servers' clocks relative to the caller's. It is 1, except in a simulation.
+    let on_servers = |moving: f64, other: f64| Seconds { moving: moving / clock, other: other / clock };
+
+    let mut seconds = vec![Seconds { moving: 0.0, other: COMMAND_SECONDS }];
     let mut emptied = moves.emptied.iter();
     let mut grown = moves.grown.iter();
     let mut spread_between = moves.spread_between.iter();
     let mut follows_stop = false;
     for step in &plan.steps {
-        match step {
+        seconds.push(match step {
             Step::Join { .. } => {
                 let copying = grown.next().map_or(0.0, |step| speed.seconds(step));
-                server_seconds += JOIN_SECONDS + copying;
+                on_servers(copying, JOIN_SECONDS)
             }
             Step::AwaitEmpty { .. } | Step::AwaitRepair { .. } => {
                 let copying = emptied.next().map_or(0.0, |step| removal_factor * speed.seconds(step));
                 // A repair waits until every member counts the stores as dead, and copies ranges meanwhile.
-                server_seconds += sampling + copying.max(*until_repair);
+                on_servers(copying.max(*until_repair), sampling)
             }
             Step::AwaitBalance => {
                 let spread = spread_between.next().unwrap_or(&moves.spread);
                 let copying =
                     seconds_to_balance(balance_speed, spread, moves, balances_series(obs, &plan.request));
                 let reporting = STATUS_INTERVAL * f64::from(policy.samples.saturating_sub(1));
-                server_seconds += copying + sampling.max(reporting);
+                on_servers(copying, sampling.max(reporting))
             }
+            // Nodes that are stopped in a row share the wait for their liveness to expire.
+            Step::Stop { .. } if follows_stop => on_servers(0.0, QUIT_SECONDS),
             Step::Stop { .. } => {
-                server_seconds += QUIT_SECONDS;
-                // The step waits for the stopped node's liveness to expire. Nodes that are stopped in a row
-                // share that wait. On average, a quarter of `expiry` has passed since the last heartbeat.
-                if !follows_stop {
-                    server_seconds += expiry * 0.75;
-                    // The node must also stay down for `stays_down`. Add only what exceeds a quarter of
-                    // `expiry`.
-                    caller_seconds += (policy.stays_down.as_secs_f64() - expiry * 0.25 / clock).max(0.0);
-                }
+                // On average, a quarter of `expiry` has passed since the last heartbeat.
+                let mut stop = on_servers(0.0, QUIT_SECONDS + expiry * 0.75);
+                // The node must also stay down for `stays_down`. Add only what exceeds that quarter.
+                stop.other += (policy.stays_down.as_secs_f64() - expiry * 0.25 / clock).max(0.0);
+                stop
             }
-            _ => {}
-        }
+            _ => Seconds::default(),
+        });
         follows_stop = matches!(step, Step::Stop { .. });
     }
-
-    // `clock` is the speed of the servers' clocks relative to the caller's. It is 1, except in a simulation.
-    caller_seconds + server_seconds / clock
+    seconds
 }
 
 /// Estimates the seconds until the new nodes have their share of the ranges. Nudges shorten that, but part of

@@ -20,8 +20,9 @@ pub use disks::{DiskUse, Fullest, Role};
 pub use measured::{Former, Measured};
 
 use crate::fact::Fact;
+use crate::journal::{Estimate, StepTime};
 use crate::observation::Observation;
-use crate::plan::Plan;
+use crate::plan::{Plan, Step};
 use crate::policy::RECOVERY_RATE;
 use crate::request::Rate;
 use crate::words::{about, size};
@@ -93,7 +94,9 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let disks = disks::estimate(observation, plan, &moves, &holdings);
 
     let duration_at = |rate: Option<Rate>| {
-        duration::estimate(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
+        let rate = rate.map(Rate::bytes_per_second);
+        let (steps, basis) = duration::estimate(observation, plan, &moves, &amount, &measured, rate);
+        (steps.map(|steps| duration::total(&steps)), basis)
     };
     let requested_rate = plan.request.options.rate;
     let (duration, basis) = duration_at(requested_rate);
@@ -127,6 +130,50 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
         basis,
         comparison,
     }
+}
+
+/// Estimates the time before the first step, and then that of each step, with the comparisons of rows that they
+/// include. Returns `None` if the duration is unknown.
+pub(crate) fn estimate_steps(observation: &Observation, plan: &Plan) -> Option<Estimate> {
+    let measured = Measured::default();
+    let holdings = bytes::Holdings::new(observation, plan, &measured);
+    let moves = data::Moves::estimate(observation, plan, &holdings);
+
+    // A node reports no size in its first minute, and a preflight has no time for the queries of a forecast.
+    let mut amount = data::amount_sent(observation, plan, &moves, &holdings);
+    let is_lower_bound = amount.bytes.known().is_none();
+    if is_lower_bound {
+        amount.bytes = Fact::Known(0);
+    }
+
+    let rate = plan.request.options.rate.map(Rate::bytes_per_second);
+    let (steps, _) = duration::estimate(observation, plan, &moves, &amount, &measured, rate);
+    let mut steps = steps.known()?.clone();
+
+    // Most copies of a join overlap the next wait, and a replacement fills its new nodes as it empties the old ones.
+    let is_replacement = plan.change.add.len() <= plan.change.remove.len();
+    for (step, seconds) in plan.steps.iter().zip(steps.iter_mut().skip(1)) {
+        if matches!(step, Step::Join { .. }) || (is_replacement && *step == Step::AwaitBalance) {
+            seconds.moving = 0.0;
+        }
+    }
+
+    // A repair compares last. Any other change compares first, and again what each wait has moved.
+    let all_rows = plan.time_to_compare_rows().unwrap_or_default().as_secs_f64();
+    if plan.request.operation.is_repair() {
+        steps.last_mut()?.other += all_rows;
+    } else {
+        steps.first_mut()?.other += all_rows;
+        let recount = all_rows * moves.known()?.share_to_recount(observation, plan);
+        let all_moving: f64 = steps.iter().map(|step| step.moving).sum();
+        for step in &mut steps {
+            step.other += recount * step.moving / all_moving.max(1.0);
+        }
+    }
+
+    let whole = |seconds: f64| u32::try_from(data::round_to_u64(seconds)).unwrap_or(u32::MAX);
+    let times = steps.iter().map(|step| StepTime { moving: whole(step.moving), other: whole(step.other) });
+    Some(Estimate { times: times.collect(), is_lower_bound })
 }
 
 impl fmt::Display for Forecast {

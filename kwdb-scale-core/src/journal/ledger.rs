@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Retreats;
 use super::StreamGap;
-use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason};
+use super::record::{Act, ActResult, Cancel, Certification, End, Estimate, Purpose, Record, StopReason};
 use super::row_proof::RowProof;
 use crate::comparison::{CRASH_CHECK, Crash, GoodCounts};
 use crate::hook::Hook;
@@ -97,6 +97,8 @@ pub struct Ledger {
     pub suspended: Option<Timestamp>,
     /// A suspension is due, and is not complete yet.
     suspension_due: bool,
+    /// A resume has asked to end the suspension, and no run has stopped for a cause of its own since.
+    continuation_due: bool,
     /// The settings that the suspension may have changed.
     pub(crate) switched_off: BTreeSet<String>,
     /// The rows of `system.settings` before the [`saved`](Self::saved) settings were changed, as far as they
@@ -139,6 +141,8 @@ pub struct Ledger {
     /// Only a proof of the rows may switch time-series balancing on.
     pub(super) is_balancing_held: bool,
     pub(super) is_data_safe: bool,
+    /// The forecast when it began, if there was one.
+    pub estimate: Option<Estimate>,
     /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
     pub is_outdated: bool,
 }
@@ -180,6 +184,7 @@ impl Ledger {
             installed: BTreeMap::new(),
             suspended: None,
             suspension_due: false,
+            continuation_due: false,
             switched_off: BTreeSet::new(),
             stored: BTreeMap::new(),
             found: None,
@@ -200,6 +205,7 @@ impl Ledger {
             row_proof: RowProof::Open,
             is_balancing_held: false,
             is_data_safe: false,
+            estimate: None,
             is_outdated: false,
         }
     }
@@ -232,8 +238,13 @@ impl Ledger {
 
         match record {
             Record::Begun { .. } => return Err(OutOfOrder("it begins twice".into())),
+            Record::Cause { .. } | Record::AskedBy { .. } => {}
+            Record::Estimated { estimate } => self.estimate = Some(estimate.clone()),
             Record::Admitted => self.admit(),
-            Record::Resumed | Record::ResumedBy { .. } => self.resume(),
+            Record::Resumed | Record::ResumedBy { .. } => {
+                self.resume();
+                self.continuation_due = self.suspended.is_some() && !self.suspension_due;
+            }
             Record::ResumedTo { purpose, .. } => {
                 self.resume();
                 let request = match purpose {
@@ -341,6 +352,12 @@ impl Ledger {
     /// suspension.
     pub fn is_suspending(&self) -> bool {
         self.suspension_due && self.cancel != Some(Cancel::Undo)
+    }
+
+    /// Returns `true` if a suspension is complete, and no resume is on its way to end it.
+    pub fn is_suspended(&self) -> bool {
+        let is_ending = self.continuation_due && self.cancel.is_none();
+        self.suspended.is_some() && !self.is_suspending() && !is_ending && self.cancel != Some(Cancel::Undo)
     }
 
     /// Returns what a resume has to complete instead of the plan.
@@ -548,6 +565,7 @@ impl Ledger {
         self.ended = Some(end.clone());
         let End::Stopped(stopped) = end else { return };
 
+        self.continuation_due &= stopped.reason == StopReason::Shutdown;
         match stopped.reason {
             // The pause is complete, or the caller has stopped the run. Either way, the next resume has no
             // pause to complete.

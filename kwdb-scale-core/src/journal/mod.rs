@@ -16,7 +16,9 @@ use jiff::Timestamp;
 
 pub(crate) use ledger::HookRun;
 pub use ledger::{Ledger, OutOfOrder, SavedSetting};
-pub use record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason, Stopped};
+pub use record::{
+    Act, ActResult, Cancel, Certification, End, Estimate, Purpose, Record, StepTime, StopReason, Stopped,
+};
 pub use stream_gap::StreamGap;
 
 use crate::util::canonical;

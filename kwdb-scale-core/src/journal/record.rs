@@ -486,6 +486,41 @@ pub enum Record {
         /// The reason, on one line.
         why: String,
     },
+    /// The caller's reason for the operation.
+    Cause {
+        /// Its text, such as the number of a ticket.
+        text: String,
+    },
+    /// The request to pause, stop or undo in the next record comes from this caller.
+    AskedBy {
+        /// As in [`ResumedBy`](Self::ResumedBy).
+        by: String,
+    },
+    /// The forecast when the operation began, by which its progress is measured.
+    Estimated {
+        /// The times.
+        estimate: Estimate,
+    },
+}
+
+/// The expected durations of an operation's parts.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Estimate {
+    /// The time before the first step, and then that of each step.
+    pub times: Vec<StepTime>,
+    /// `true` if the size of the data was unknown, so that the times cover only the number of replicas.
+    pub is_lower_bound: bool,
+}
+
+/// The expected duration of one step, in seconds.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct StepTime {
+    /// The time in which replicas move.
+    pub moving: u32,
+    /// The time of commands, fixed waits and comparisons of rows.
+    pub other: u32,
 }
 
 impl Record {

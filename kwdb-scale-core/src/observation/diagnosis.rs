@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, HostFacts};
@@ -19,7 +19,7 @@ use crate::topology::{NodeClass, NodeId, StartMode};
 const LEAST_FREE_BYTES: u64 = 64 << 20;
 
 /// What is wrong with a node. Where the facts fit two causes, one variant stands for both.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "cause")]
 #[non_exhaustive]
 pub enum Diagnosis {
@@ -343,7 +343,7 @@ impl Adviser {
                     if self.is_single_replica { "" } else { "run status --rows once it is up, and " };
                 format!(
                     "{}; a power cut can damage its time-series files, so {compare}if it crashes again, read \
-                     logs/TsEngine.log in its store, and \"A node exits at each start\" in docs/failures.md",
+                     logs/errlog.log and logs/TsEngine.log in its store, and \"A node exits at each start\" in docs/failures.md",
                     diagnosis.cure()
                 )
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::assess::{Finding, Remedy, Retry, Severity};
 use crate::observation::{HostMap, Observation};
@@ -11,7 +11,7 @@ use crate::request::{NodeRef, Options, Redistribution, Request};
 use crate::topology::{HostName, NodeId};
 
 /// An action that resolves a refusal or a stop.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cure {

@@ -7,11 +7,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Plan;
 use crate::assess::{Finding, Severity};
 use crate::fact::Fact;
 use crate::observation::zone::{ConstraintGroup, Zone, ZoneSet};
 use crate::observation::{Node, Observation};
 use crate::policy::{TS_DEAD_REBALANCE, TS_REBALANCE};
+use crate::request::Redistribution;
 use crate::topology::{Address, NodeClass, NodeId, StoreId};
 
 /// The settings that a plan relies on.
@@ -180,6 +182,38 @@ impl Fingerprint {
             compare(format!("check {check}"), "passed".into(), "refuses".into());
         }
         found
+    }
+}
+
+impl Plan {
+    /// Returns what has changed in the cluster since the plan was made, as far as that makes its operation refuse.
+    pub fn drift(&self, observation: &Observation) -> Vec<Drift> {
+        [self.changed_facts(observation), self.restarts(observation)].concat()
+    }
+
+    pub(crate) fn changed_facts(&self, observation: &Observation) -> Vec<Drift> {
+        let mut now = Fingerprint::of(observation, &[]);
+
+        // An earlier repair may have switched balancing on or off since. No step of this one rests on it.
+        if self.request.operation.is_repair()
+            && self.request.options.redistribution == Redistribution::Leave
+            && let Some(planned) = self.fingerprint.settings.get(TS_REBALANCE)
+        {
+            now.settings.insert(TS_REBALANCE.to_owned(), planned.clone());
+        }
+        self.fingerprint.drift(&now)
+    }
+
+    pub(crate) fn restarts(&self, observation: &Observation) -> Vec<Drift> {
+        let restarts = self.leaving.iter().filter_map(|leaving| {
+            let now = observation.nodes.get(&leaving.node)?.started_at.known()?;
+            (*now != leaving.started_at).then(|| Drift {
+                what: format!("node {}: start time", leaving.node.0),
+                was: leaving.started_at.to_string(),
+                now: now.to_string(),
+            })
+        });
+        restarts.collect()
     }
 }
 

@@ -2,6 +2,8 @@
 
 use super::Plan;
 
+const LONGEST_CAUSE: usize = 1000;
+
 /// A [`Plan`] that is ready to start, with its [approval](Plan::approve) if it has one.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -14,12 +16,26 @@ pub struct Start {
     pub by: Option<String>,
     /// `false` after [`without_counting`](Self::without_counting).
     pub counts_rows: bool,
+    /// The key that [`Plan::key`] has got.
+    pub key: Option<String>,
+    /// The text that [`cause`](Self::cause) has got.
+    pub cause: Option<String>,
 }
 
 impl Start {
     /// Sets the initiator. See [`Plan::by`].
     pub fn by(self, who: impl Into<String>) -> Self {
         Self { by: Some(who.into()), ..self }
+    }
+
+    /// Makes the start safe to repeat. See [`Plan::key`].
+    pub fn key(self, key: impl Into<String>) -> Self {
+        Self { key: Some(key.into()), ..self }
+    }
+
+    /// Sets the reason for the change, such as the number of a ticket. `Past::cause` returns its first 1,000 characters.
+    pub fn cause(self, text: impl AsRef<str>) -> Self {
+        Self { cause: Some(text.as_ref().chars().take(LONGEST_CAUSE).collect()), ..self }
     }
 
     /// Lets a repair end without a count of rows, and leave time-series balancing alone, also after a resume. Has no
@@ -31,7 +47,7 @@ impl Start {
 
 impl From<Plan> for Start {
     fn from(plan: Plan) -> Self {
-        Self { plan, consent: None, by: None, counts_rows: true }
+        Self { plan, consent: None, by: None, counts_rows: true, key: None, cause: None }
     }
 }
 
@@ -49,11 +65,15 @@ impl Plan {
     /// bytes of it. An ASCII letter, a digit or one of `._-@` takes one of those, and each byte of any other
     /// character takes three. A longer text is cut.
     ///
-    /// The prefixes `controller:` and `controller-unfenced:` are reserved. A
-    /// `Controller` takes such an operation for its own, and takes a repair
-    /// by `controller:` as proof that the machine was switched off. Put a prefix of your own before a name
-    /// that your users choose.
+    /// A start refuses a text that begins with `controller:` or `controller-unfenced:`, which name a controller.
     pub fn by(self, who: impl Into<String>) -> Start {
         Start::from(self).by(who)
+    }
+
+    /// Makes the start safe to repeat, also from another instance or after a crash. If an operation of the cluster
+    /// has this key, `Cluster::start` returns that one, whether it runs, has stopped or has ended. A key belongs to one
+    /// plan for as long as its journal is kept.
+    pub fn key(self, key: impl Into<String>) -> Start {
+        Start::from(self).key(key)
     }
 }

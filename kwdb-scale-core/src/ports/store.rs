@@ -39,6 +39,18 @@ pub trait SharedStore: Journals + OperationLock {
     /// Returns `true` if the holder of the lock has been asked to pause.
     async fn is_pause_requested(&self) -> Result<bool, PortError>;
 
+    /// Like [`request_pause`](Self::request_pause), and keeps the name of the caller with the request. The default
+    /// drops the name.
+    async fn request_pause_by(&self, by: &str) -> Result<(), PortError> {
+        let _ = by;
+        self.request_pause().await
+    }
+
+    /// Returns the name that came with the request to pause, if there is one. The default returns `None`.
+    async fn pause_requester(&self) -> Result<Option<String>, PortError> {
+        Ok(None)
+    }
+
     /// Describes the store for a status. The default returns an empty description.
     async fn describe(&self) -> Result<StoreDescription, PortError> {
         Ok(StoreDescription::default())

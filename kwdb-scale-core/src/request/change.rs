@@ -237,7 +237,10 @@ impl Change {
     }
 
     fn without_inapplicable_options(mut self) -> Self {
-        self.options = self.options.for_goal(&self.goal);
+        // The addition of no host only collects options, so that whoever reads them can refuse one.
+        if self.goal != (Goal::ScaleOut { hosts: Vec::new() }) {
+            self.options = self.options.for_goal(&self.goal);
+        }
         self
     }
 

@@ -89,6 +89,10 @@ async fn events_and_pause_requests_belong_to_the_holder(
     expect_ok("asking for a pause", second.request_pause().await);
     assert!(is_pause_requested().await && is_pause_requested().await, "reading a request does not remove it");
 
+    expect_ok("asking for a pause by name", second.request_pause_by("o'hara").await);
+    let requester = expect_ok("asking who has asked", first.pause_requester().await);
+    assert!(requester.is_none_or(|name| name == "o'hara"), "a store keeps the name as it is, or not at all");
+
     expect_ok("releasing the lock", held.release().await);
     assert!(!is_running().await, "the lock is free");
 }

@@ -112,6 +112,11 @@ impl Clock for SimClock {
 
     /// Advances the virtual time to `until`: in one jump, unless other calls are waiting too.
     async fn sleep_until(&self, until: Timestamp) {
+        while self.world().is_in_real_time() && self.world().now() + STEP < until {
+            tokio::time::sleep(STEP).await;
+            self.world().advance(STEP);
+        }
+
         // Let calls that get no answer time out on the way.
         while self.has_silent_calls() && self.world().now() < until {
             self.world().let_time_pass(STEP).await;

@@ -68,6 +68,7 @@ struct Holder {
     abandoned_at: Option<Timestamp>,
     has_events: bool,
     is_asked_to_pause: bool,
+    pause_requester: Option<String>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -144,6 +145,7 @@ impl MemStore {
             abandoned_at: None,
             has_events: false,
             is_asked_to_pause: false,
+            pause_requester: None,
         });
         Ok(Box::new(Guard { store: self.clone(), token, since: now }))
     }
@@ -391,6 +393,17 @@ impl SharedStore for MemStore {
             holder.is_asked_to_pause = true;
         }
         Ok(())
+    }
+
+    async fn request_pause_by(&self, by: &str) -> Result<(), PortError> {
+        if let Some(holder) = &mut self.reachable_data()?.holder {
+            holder.pause_requester = Some(by.to_owned());
+        }
+        self.request_pause().await
+    }
+
+    async fn pause_requester(&self) -> Result<Option<String>, PortError> {
+        Ok(self.reachable_data()?.holder.as_ref().and_then(|holder| holder.pause_requester.clone()))
     }
 
     async fn is_pause_requested(&self) -> Result<bool, PortError> {

@@ -1,9 +1,10 @@
 //! A simulated cluster with its hosts and a script of events.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -166,6 +167,8 @@ struct Inner {
     certificates: Mutex<BTreeMap<HostName, Installed>>,
     journals: MemJournals,
     lock: MemLock,
+    is_in_real_time: AtomicBool,
+    event_log: OnceLock<Arc<dyn Any + Send + Sync>>,
     /// The number of unanswered requests to replicate queues.
     pending_enqueues: AtomicUsize,
     /// The number of calls that wait for an answer which never comes.
@@ -199,6 +202,8 @@ impl World {
                 certificates: Mutex::new(BTreeMap::new()),
                 journals: MemJournals::default(),
                 lock: MemLock::default(),
+                is_in_real_time: AtomicBool::new(false),
+                event_log: OnceLock::new(),
                 pending_enqueues: AtomicUsize::new(0),
                 silent_calls: AtomicUsize::new(0),
             }),
@@ -363,6 +368,16 @@ impl World {
         });
     }
 
+    /// Makes an operation wait on tokio's timer for as long as it sleeps, so that a person can watch it. Operations
+    /// then need a tokio runtime.
+    pub fn run_in_real_time(&self) {
+        self.inner.is_in_real_time.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_in_real_time(&self) -> bool {
+        self.inner.is_in_real_time.load(Ordering::Relaxed)
+    }
+
     fn run_script(&self, now: Timestamp) {
         loop {
             let mut script = lock(&self.inner.script);
@@ -386,6 +401,13 @@ impl World {
     /// Returns the operation lock that all users of this world share.
     pub fn lock(&self) -> MemLock {
         self.inner.lock.clone()
+    }
+
+    /// Returns the place in which the handles of `kwdb-scale` see each other's progress, as they would in a folder.
+    /// This crate cannot name its type, and returns `None` if another one was asked for first.
+    #[doc(hidden)]
+    pub fn event_log<T: Any + Default + Send + Sync>(&self) -> Option<Arc<T>> {
+        self.inner.event_log.get_or_init(|| Arc::new(T::default())).clone().downcast().ok()
     }
 
     /// Kills the node of a host, as a power failure would. Returns `false` if no node was running there.

@@ -15,7 +15,9 @@ CREATE TABLE IF NOT EXISTS kwscale_lock (
     -- The number of the holder's last renewal. A renewal that arrives late must not change extended_until.
     renewal bigint NOT NULL DEFAULT 0,
     has_events boolean NOT NULL DEFAULT false,
-    pause_requested boolean NOT NULL DEFAULT false
+    pause_requested boolean NOT NULL DEFAULT false,
+    -- A table without this column gets it at the first request that has a name.
+    pause_requester text
 );
 
 CREATE TABLE IF NOT EXISTS kwscale_operations (

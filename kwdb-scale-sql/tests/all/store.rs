@@ -36,6 +36,25 @@ async fn wait_until(holds: impl Fn() -> bool) {
     tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
 }
 
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn tables_of_an_earlier_release_learn_who_asks_for_a_pause() {
+    let Some(server) = Postgres::start() else { return };
+    let (holder, other) = (server.store("north"), server.store("north"));
+    let _held = holder.acquire("scale-in").await.unwrap();
+    server.sql("ALTER TABLE kwscale_lock DROP COLUMN pause_requester");
+
+    // A role that does not own the table still gets its pause.
+    server.sql("ALTER TABLE kwscale_lock OWNER TO postgres; GRANT SELECT, UPDATE ON kwscale_lock TO kwscale");
+    other.request_pause_by("ada").await.unwrap();
+    assert!(holder.is_pause_requested().await.unwrap());
+    assert_eq!(holder.pause_requester().await.unwrap(), None);
+
+    server.sql("ALTER TABLE kwscale_lock OWNER TO kwscale");
+    other.request_pause_by("ada").await.unwrap();
+    assert_eq!(holder.pause_requester().await.unwrap().as_deref(), Some("ada"));
+}
+
 /// The contract suite holds the tests that every shared store must pass. It writes journals and events.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]

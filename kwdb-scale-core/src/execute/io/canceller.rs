@@ -15,6 +15,7 @@ use crate::journal::Cancel;
 struct CancelCell {
     asked: Mutex<Option<Cancel>>,
     suspend_at: Mutex<Option<Timestamp>>,
+    asker: Mutex<Option<String>>,
     shutdown: AtomicBool,
     waker: AtomicWaker,
 }
@@ -38,6 +39,12 @@ impl fmt::Debug for Canceller {
 }
 
 impl Canceller {
+    /// Names the caller who makes the next request. The journal records that name with it.
+    pub fn by(&self, who: impl Into<String>) -> &Self {
+        *self.0.asker.lock().unwrap_or_else(PoisonError::into_inner) = Some(who.into());
+        self
+    }
+
     /// Asks the operation to stop or to undo itself. An undo takes precedence over a stop.
     pub fn cancel(&self, how: Cancel) {
         let mut asked = self.0.asked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,6 +75,10 @@ impl Canceller {
     pub fn shutdown(&self) {
         self.0.shutdown.store(true, Ordering::SeqCst);
         self.0.waker.wake();
+    }
+
+    pub(super) fn take_asker(&self) -> Option<String> {
+        self.0.asker.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     pub(super) fn take_shutdown(&self) -> bool {

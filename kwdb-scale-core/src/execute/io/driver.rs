@@ -207,10 +207,12 @@ impl Driver {
             self.report(Input::HookEnded(result));
         }
         if let Some(when) = self.canceller.take_suspension() {
+            self.machine.note_asker(self.canceller.take_asker());
             self.report(Input::Pause(when));
         }
 
         if let Some(how) = self.canceller.take_cancel() {
+            self.machine.note_asker(self.canceller.take_asker());
             self.report(Input::Cancel(how));
         } else if self.canceller.take_shutdown() {
             self.report(Input::Shutdown);

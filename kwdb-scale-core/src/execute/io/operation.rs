@@ -113,7 +113,7 @@ impl Operation {
     /// # Errors
     /// As [`begin`](Self::begin).
     pub async fn begin_with(start: Start, ports: Ports, launch: Launch) -> Result<Self, ExecuteError> {
-        let Start { plan, consent, counts_rows, .. } = start;
+        let Start { plan, consent, counts_rows, key, cause, .. } = start;
         if plan.is_empty() {
             return Err(ExecuteError::EmptyPlan);
         }
@@ -133,12 +133,23 @@ impl Operation {
         }
 
         let lock = take_lock(&ports, &plan).await?;
-        let mut machine = Machine::begin(plan);
+
+        // A repeated start looks for the journal, so that must exist before this one returns.
+        let (mut machine, first_record_number) = if key.is_some() {
+            let record = Record::Begun { plan: Box::new(plan.clone()) };
+            let first = JournalRecord { seq: 1, at: ports.clock.now(), record };
+            ports.journal.append(&first).await.map_err(ExecuteError::Journal)?;
+            (Machine::resume(Ledger::new(plan)), 2)
+        } else {
+            (Machine::begin(plan), 1)
+        };
+
         if !counts_rows {
             machine.skip_row_counts();
         }
-
-        let first_record_number = 1;
+        if let Some(cause) = cause {
+            machine.record_cause(cause);
+        }
         Ok(Self::launch(Driver::new(machine, ports, lock, first_record_number), launch))
     }
 

@@ -149,6 +149,16 @@ impl Machine {
         }
     }
 
+    pub(super) fn record_cause(&mut self, text: String) {
+        self.record(Record::Cause { text });
+    }
+
+    pub(super) fn note_asker(&mut self, by: Option<String>) {
+        if by.is_some() {
+            self.state.ending.asker = by;
+        }
+    }
+
     pub(super) fn accept(&mut self, checks: BTreeSet<String>) {
         self.record(Record::Accepted { checks });
     }

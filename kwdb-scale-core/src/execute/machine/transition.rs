@@ -461,9 +461,11 @@ impl Transition<'_> {
             self.record(Record::CountCrashed { crash: crash.clone() });
         }
 
+        // The result says so if all rows agree.
         let text = comparison.to_string();
         let is_first = self.state.comparisons.latest().is_none();
-        let is_news = effort.is_proof() && (is_first || !comparison.short.is_empty());
+        let is_news =
+            effort.is_proof() && ((is_first && !comparison.are_all_equal()) || !comparison.short.is_empty());
         self.notify(if is_news { Progress::Note { text } } else { Progress::Detail { text } });
         if !effort.is_midway() {
             self.state.timers.restart(self.at);
@@ -606,6 +608,11 @@ impl Transition<'_> {
     }
 
     pub(super) fn record(&mut self, record: Record) {
+        if matches!(record, Record::CancelAsked { .. } | Record::SuspensionDue)
+            && let Some(by) = self.state.ending.asker.take()
+        {
+            self.record(Record::AskedBy { by });
+        }
         self.effects.extend(self.state.apply(record).map(Output::Record));
     }
 

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use jiff::SignedDuration;
-
 use crate::execute::event::{Progress, WaitReason};
 use crate::journal::{Act, End, Stopped};
 use crate::topology::{HostName, format_node_ids};
@@ -89,7 +87,7 @@ pub(in crate::execute) fn describe_action(act: &Act) -> String {
     }
 }
 
-fn describe_replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) -> String {
+fn describe_replicas(left: u64, of: u64, per_minute: f64) -> String {
     if of == 0 {
         // The operation was resumed after the last replica had moved.
         return "0 replicas left".to_owned();
@@ -103,9 +101,6 @@ fn describe_replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDura
     if per_minute >= 0.5 {
         text.push_str(&format!(", {per_minute:.0} a minute"));
     }
-    if let Some(eta) = eta {
-        text.push_str(&format!(", {}", about(eta)));
-    }
     text
 }
 
@@ -113,14 +108,8 @@ fn describe_progress(progress: &Progress) -> String {
     match progress {
         Progress::StepStarted { step, of, what } => format!("[{step}/{of}] {what}"),
         Progress::Acting { act } => describe_action(act),
-        Progress::Replicas { left, of, per_minute, eta } => describe_replicas(*left, *of, *per_minute, *eta),
-        Progress::Bytes { left, of, eta } => {
-            let eta = match eta {
-                Some(eta) if *left > 0 => format!(", {}", about(*eta)),
-                _ => String::new(),
-            };
-            format!("{} of {} left{eta}", size(*left), size(*of))
-        }
+        Progress::Replicas { left, of, per_minute, .. } => describe_replicas(*left, *of, *per_minute),
+        Progress::Bytes { left, of, .. } => format!("{} of {} left", size(*left), size(*of)),
         Progress::TimeSeriesBytes { left, is_upper_bound, .. } => {
             format!("time-series: {}{}", if *is_upper_bound { "at most " } else { "" }, size(*left))
         }
@@ -128,6 +117,10 @@ fn describe_progress(progress: &Progress) -> String {
         Progress::Comparing { counted, of, eta } => {
             let eta = eta.map(|eta| format!(", {} left", about(eta))).unwrap_or_default();
             format!("comparing rows: {counted} of {of} ranges{eta}")
+        }
+        Progress::Overall { fraction, eta } => {
+            let left = eta.map_or("time left unknown".to_owned(), |eta| format!("{} left", about(eta)));
+            format!("{} % done, {left}", (fraction * 100.0).floor())
         }
         Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),
         Progress::WaitReason { reason } => format!("waiting: {reason}"),
@@ -162,22 +155,25 @@ mod tests {
     }
 
     #[test]
-    fn progress_without_an_estimate_shows_only_the_counts() {
+    fn progress_without_a_speed_shows_only_the_counts() {
         let per_minute = 0.0;
-        let eta = None;
 
-        assert_eq!(describe_replicas(5, 9, per_minute, eta), "5 of 9 replicas left");
+        assert_eq!(describe_replicas(5, 9, per_minute), "5 of 9 replicas left");
     }
 
     #[test]
-    fn progress_shows_the_speed_and_the_estimate_only_while_replicas_are_left() {
+    fn progress_shows_the_speed_only_while_replicas_are_left() {
         let per_minute = 12.4;
-        let eta = Some(SignedDuration::from_secs(118));
 
-        assert_eq!(
-            describe_replicas(5, 9, per_minute, eta),
-            "5 of 9 replicas left, 12 a minute, about 2 min"
-        );
-        assert_eq!(describe_replicas(0, 9, per_minute, eta), "0 of 9 replicas left");
+        assert_eq!(describe_replicas(5, 9, per_minute), "5 of 9 replicas left, 12 a minute");
+        assert_eq!(describe_replicas(0, 9, per_minute), "0 of 9 replicas left");
+    }
+
+    #[test]
+    fn whole_progress_says_if_the_time_left_is_unknown() {
+        let overall = |eta| Progress::Overall { fraction: 0.999, eta }.to_string();
+
+        assert_eq!(overall(Some(jiff::SignedDuration::from_secs(118))), "99 % done, about 2 min left");
+        assert_eq!(overall(None), "99 % done, time left unknown");
     }
 }

@@ -7,11 +7,13 @@ use crate::journal::{Ledger, Purpose};
 /// Says why a run is ending.
 ///
 /// The two parts are independent, because the caller can also halt an undo or a pause.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Ending {
     pub course: Course,
     /// The run ends where it is, as soon as no range drops replicas.
     pub halt: Option<Halt>,
+    /// The caller whose request the journal does not have yet.
+    pub asker: Option<String>,
 }
 
 /// The end that an operation works towards. The journal has it, except for a pause that is not due yet.
@@ -49,7 +51,7 @@ impl Ending {
             Some(Purpose::Undo) => Course::Undo,
             Some(Purpose::GiveWay) => Course::GiveWay,
         };
-        Self { course, halt: None }
+        Self { course, halt: None, asker: None }
     }
 
     pub(in crate::execute) fn pause_no_later_than(&mut self, when: Timestamp) {

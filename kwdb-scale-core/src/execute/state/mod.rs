@@ -114,7 +114,7 @@ impl Stage {
     /// Returns the stage with which a resumed operation begins. `Suspend` completes a pause, and `Continue`
     /// ends one. `Preflight` has the checks before the first step, and `admitted` means that they have
     /// passed.
-    fn at_resume(ledger: &Ledger, ending: Ending) -> Self {
+    fn at_resume(ledger: &Ledger, ending: &Ending) -> Self {
         match ledger.suspended {
             _ if ending.is_undoing() => Self::Undo,
             Some(_) if ending.is_pausing() => Self::Suspend,
@@ -157,7 +157,7 @@ impl State {
     /// Creates the state of an operation from its replayed journal.
     pub(super) fn resume(ledger: Ledger) -> Self {
         let ending = Ending::from_ledger(&ledger);
-        let stage = Stage::at_resume(&ledger, ending);
+        let stage = Stage::at_resume(&ledger, &ending);
 
         let continues_repair = stage == Stage::Step && ledger.plan.request.operation.is_repair();
         let mut clearance = Clearance::default();

@@ -399,6 +399,11 @@ pub(super) fn sample_records() -> Vec<Record> {
         Record::Continued,
         Record::GaveWay,
         Record::EmptiedAlive { node: NodeId(4), started_at: jiff::Timestamp::UNIX_EPOCH },
+        Record::Cause { text: "OPS-12".into() },
+        Record::AskedBy { by: "ops@bastion".into() },
+        Record::Estimated {
+            estimate: serde_json::from_str(r#"{"times":[{"moving":40,"other":10}],"is_lower_bound":false}"#).unwrap(),
+        },
         Record::CountsSkipped,
         Record::BalancingHeld,
         Record::DataSafe,
@@ -441,6 +446,7 @@ pub(super) fn sample_events() -> Vec<Progress> {
         Progress::Bytes { left: 1 << 30, of: 1 << 40, eta: None },
         Progress::TimeSeriesBytes { left: 1 << 30, of: 1 << 40, is_upper_bound: false },
         Progress::Comparing { counted: 400, of: 1040, eta: Some(SignedDuration::from_secs(120)) },
+        Progress::Overall { fraction: 0.5, eta: Some(SignedDuration::from_secs(120)) },
         Progress::StepDone { step: 1, note: "n".into() },
     ];
     events.extend(sample_acts().into_iter().map(|act| Progress::Acting { act }));

@@ -21,7 +21,7 @@ use super::scene::{CERTIFICATE_CALLS, Moment, OldCertificates, Scene, TestJourna
 use crate::property::sweep;
 
 /// The first four records are: begun, admitted, the intent to install certificates, and its outcome.
-const AFTER_INSTALLATION: Moment = Moment::Record(4);
+const AFTER_INSTALLATION: Moment = Moment::Record(5);
 
 #[tokio::test]
 async fn certificate_installation_resumes_after_a_crash_at_any_record() {

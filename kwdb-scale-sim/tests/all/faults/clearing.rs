@@ -26,7 +26,7 @@ fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
 /// recommissioned, or another node at its address.
 #[tokio::test]
 async fn data_is_not_cleared_once_a_node_may_need_it() {
-    const ADMISSION_RECORD: usize = 2;
+    const ADMISSION_RECORD: usize = 3;
     let scene = Scene::rejoin_over_old_data().await;
 
     for (change, expected_reason) in [

@@ -73,7 +73,7 @@ async fn scale_in_that_leaves_the_node_drained_resumes_after_any_crash() {
 }
 
 /// The user asks for an undo while this record is written.
-const MIDWAY_RECORD: usize = 12;
+const MIDWAY_RECORD: usize = 13;
 /// The record that holds that request.
 const UNDO_REQUEST: usize = MIDWAY_RECORD + 1;
 

@@ -18,11 +18,11 @@ use crate::property::sweep;
 const FOR_GOOD: Duration = Duration::from_hours(1);
 const STALL_MINUTES: i64 = 4;
 /// The record of the outcome of the guard's first recommission.
-const AFTER_FIRST_RECOMMISSION: Moment = Moment::Record(7);
+const AFTER_FIRST_RECOMMISSION: Moment = Moment::Record(8);
 /// An attempt asks each of the remaining members once.
 const CALLS_PER_ATTEMPT: u32 = 4;
-/// The first three records are: begun, admitted, and the intent to mark.
-const MARK_INTENT: usize = 3;
+/// The first four records are: begun, estimated, admitted, and the intent to mark.
+const MARK_INTENT: usize = 4;
 
 /// Node 3 is down for `outage` from the mark on. The guard must then recommission node 5, or KWDB would drop
 /// live replicas.

@@ -238,7 +238,7 @@ fn time_until_resume(how: Crash) -> Duration {
 #[ignore = "slow"]
 async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     // This record announces the mark. Before it, there is nothing to guard.
-    const MARK_INTENT: usize = 3;
+    const MARK_INTENT: usize = 4;
     let scene = Scene::remove_one_of_five().await;
     // Two runs without a crash give the time of the mark and the number of records.
     let (mark_time, _) = time_undisturbed_run(&scene, Queue::Available).await;

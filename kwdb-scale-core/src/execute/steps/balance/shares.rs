@@ -86,7 +86,7 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
         shares = vec![format!("{held} % / {led} % on each of {} members", shares.len())];
     }
 
-    let mut text = format!("time-series bytes held / led: {}", shares.join(", "));
+    let mut text = format!("time-series data that each member stores / serves: {}", shares.join(", "));
     let even = held_by.iter().map(|(_, held)| held).sum::<f64>() / held_by.len() as f64;
     held_by.retain(|(node, _)| !ledger.joined.values().any(|new| *new == node.id));
     held_by.retain(|(node, held)| {

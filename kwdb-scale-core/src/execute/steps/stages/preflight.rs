@@ -16,13 +16,12 @@ use crate::execute::steps::vocabulary::names::host;
 use crate::execute::steps::vocabulary::verdict::{self, Ctx, Verdict};
 use crate::execute::steps::vocabulary::view::gateway_views;
 use crate::fact::Fact;
+use crate::forecast::estimate_steps;
 use crate::host_facts::StoreContent;
-use crate::journal::StopReason;
+use crate::journal::{Record, StopReason};
 use crate::observation::{Observation, full_survey, view_survey};
 use crate::observe::inputs::Checks;
-use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
-use crate::policy::TS_REBALANCE;
-use crate::request::Redistribution;
+use crate::plan::{OldDirectory, Plan, Step};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
 /// Number of polls that must find a mismatch before the plan is refused. At the default interval of 2 s, they
@@ -92,24 +91,17 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
 
     let plan = ctx.plan();
     let Some(assessment) = ctx.assessment.take() else { return Verdict::Again };
-    let mut now = Fingerprint::of(ctx.obs, &[]);
-    // An earlier repair may have switched balancing on or off since. No step of this one rests on it.
-    if ctx.state.is_repair()
-        && plan.request.options.redistribution == Redistribution::Leave
-        && let Some(planned) = plan.fingerprint.settings.get(TS_REBALANCE)
-    {
-        now.settings.insert(TS_REBALANCE.to_owned(), planned.clone());
-    }
-    let mut drift = plan.fingerprint.drift(&now);
+    let mut drift = plan.changed_facts(ctx.obs);
     // A comparison can take hours, so it survives a restart of each member.
     if ctx.state.comparisons.latest().is_none() && ctx.state.ledger.counts.is_empty() {
-        drift.extend(drift_from_restarts(&plan, ctx.obs));
+        drift.extend(plan.restarts(ctx.obs));
     }
     let refusing: Vec<&Finding> = assessment.refusals().collect();
     let changed_old_data = changes_in_old_data(&plan, ctx.obs);
     let is_as_planned = drift.is_empty() && changed_old_data.is_empty() && assessment.change == plan.change;
     let refusals: Vec<String> = refusing.iter().map(ToString::to_string).chain(changed_old_data).collect();
     if is_as_planned && refusals.is_empty() {
+        record_estimate(ctx, &plan);
         return compare_or_admit(ctx, &plan);
     }
 
@@ -163,6 +155,14 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![advice.to_owned()])
 }
 
+fn record_estimate(ctx: &mut Ctx<'_>, plan: &Plan) {
+    if ctx.state.ledger.estimate.is_none()
+        && let Some(estimate) = estimate_steps(ctx.obs, plan)
+    {
+        ctx.records.push(Record::Estimated { estimate });
+    }
+}
+
 fn admit(ctx: &mut Ctx<'_>, outcome: String) -> Verdict {
     crate::execute::steps::workload::streams::record_gaps(ctx);
     ctx.state.comparisons.end_hold();
@@ -213,20 +213,6 @@ fn is_marked_since(plan: &Plan, obs: &Observation) -> bool {
     let was_member =
         |id: &NodeId| plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Member);
     obs.nodes.values().any(|node| node.decommissioning == Fact::Known(true) && was_member(&node.id))
-}
-
-fn drift_from_restarts(plan: &Plan, obs: &Observation) -> Vec<Drift> {
-    plan.leaving
-        .iter()
-        .filter_map(|leaving| {
-            let now = obs.nodes.get(&leaving.node)?.started_at.known()?;
-            (*now != leaving.started_at).then(|| Drift {
-                what: format!("node {}: start time", leaving.node.0),
-                was: leaving.started_at.to_string(),
-                now: now.to_string(),
-            })
-        })
-        .collect()
 }
 
 /// Describes old data that differs from what the user consented to clear. The clearing step checks this too,
