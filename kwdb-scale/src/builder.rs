@@ -97,7 +97,7 @@ impl Cluster {
     #[cfg(feature = "sim")]
     pub async fn simulate_crash(&self) {
         if let Some(operation) = self.running_here() {
-            operation.abort().await;
+            operation.shared().abort().await;
         }
     }
 }
@@ -121,9 +121,9 @@ impl ClusterBuilder {
     /// journals and store.
     ///
     /// A simulation opens no connection and reads no file. So it accepts, but does not use,
-    /// [`credentials`](Self::credentials), `ssh`, [`sudo_password`](Self::sudo_password),
-    /// [`transport`](Self::transport) and [`directory`](Self::directory). It uses the
-    /// [`issuer`](Self::issuer) only if the world is secure.
+    /// [`credentials`](Self::credentials), `ssh`, [`sudo_password`](Self::sudo_password) and
+    /// [`directory`](Self::directory). It uses the [`issuer`](Self::issuer) only if the world is secure. It runs no
+    /// command on a host, and so refuses a [`transport`](Self::transport), which would go untested.
     #[cfg(feature = "sim")]
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
         Self { world: Some(world.clone()), ..Self::new(ClusterSpec::default()) }
@@ -334,6 +334,12 @@ impl ClusterBuilder {
 
             #[cfg(feature = "sim")]
             if let Some(world) = self.world.take() {
+                if self.supplied.transport.is_some() {
+                    let what = "ClusterBuilder::transport: a simulated cluster runs no command on a host; leave it out, \
+                                and test the transport with kwdb_scale_sim::contract";
+                    return Err(Error::Spec(SpecError::new(None, what)));
+                }
+
                 let journals = self.choose_journals(Arc::new(world.journals()));
                 spec::check_policy(&self.spec.policy)?;
                 let access = Access::simulated(&world, self.spec.policy, self.supplied.issuer);

@@ -9,7 +9,7 @@ use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::plan::{Refusal, Violation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
-use serde::Serialize;
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::next::Next;
@@ -76,7 +76,7 @@ pub enum Error {
 }
 
 /// The reason for an [`Error::Port`] that callers handle separately. Returned by [`Error::reason`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ErrorReason {
@@ -87,8 +87,7 @@ pub enum ErrorReason {
     /// A journal that the call depends on cannot be read. [`History::damaged`](crate::History::damaged) lists
     /// these.
     JournalDamaged,
-    /// The operation was paused, stopped or undone after it was listed as [unfinished](crate::Unfinished).
-    /// List it again.
+    /// The operation was paused, stopped or undone after the caller had read it. Read it again.
     Outdated,
     /// The shared [store](crate::ClusterBuilder::store) is down. Try again later. A wrong configuration never
     /// has this reason, except for an address at which nothing answers.
@@ -110,6 +109,10 @@ pub enum ErrorReason {
     MembersDisagree,
     /// A controller has not fenced a machine, because of an [`Objection`](crate::controller::Objection).
     FenceRefused,
+    /// No journal has the id that [`Cluster::operation`](crate::Cluster::operation) has got.
+    NoSuchOperation,
+    /// The [key](crate::Plan::key) of a start belongs to the operation of another plan.
+    KeyReused,
 }
 
 impl Error {
@@ -245,6 +248,13 @@ impl Error {
 
     pub(crate) fn unreadable(kind: PortErrorKind, why: impl Into<String>) -> Self {
         Self::Unreadable(PortError::new(kind, why))
+    }
+}
+
+/// Writes [`to_json`](Error::to_json).
+impl Serialize for Error {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
     }
 }
 

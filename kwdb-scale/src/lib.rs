@@ -6,6 +6,7 @@
 //! | add, remove or replace a node | [Change a cluster](#change-a-cluster), and [`Change`] |
 //! | follow the progress of an operation | [Follow progress](#follow-progress) |
 //! | resume an operation after a restart | [Resume after a restart](#resume-after-a-restart) |
+//! | take an approval later, or pause an operation by its id | the guide's [Review and approval](guide#review-and-approval) and [Control by id](guide#control-by-id) |
 //! | let a service do all of that unattended | [Run a controller](#run-a-controller) |
 //! | test with a dead node or a failing host | [Test a service](#test-a-service) |
 //! | reach hosts in your own way, or wrap a port | [Plug in a transport](#plug-in-a-transport), [Wrap a port](#wrap-a-port) |
@@ -17,7 +18,7 @@
 //! * [`Cluster`] and [`ClusterBuilder`] give access to a cluster, and [`Status`] describes it.
 //! * A [`Change`] becomes a [`Plan`], which runs as an [`Operation`] and reports each [`Event`].
 //! * An [`Error`] says why nothing was started, and has a [`Cure`].
-//! * [`Stopped`] says why an operation has ended early, and [`Unfinished`] resumes or undoes it.
+//! * [`Stopped`] says why an operation has ended early, and [`Cluster::operation`] finds it again by its id.
 //! * [`Next`] says what to do after either of those.
 //! * [`Hooks`] tell your load balancer when a node comes or goes.
 //!
@@ -83,24 +84,19 @@
 //! # Resume after a restart
 //!
 //! An operation records each action in a journal, so it survives your process. Await [`Cluster::close`]
-//! before you exit. After a restart or a crash, [`Cluster::unfinished`] lists what is left. Resume only what
-//! was interrupted, because a person may have paused the rest:
+//! before you exit. After a restart or a crash, [`Cluster::supervise`] resumes what may be resumed, and calls
+//! a person for the rest:
 //!
 //! ```
-//! use kwdb_scale::Why;
 //! # use kwdb_scale::{Change, Cluster, sim::World};
-//!
-//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let world = World::started(4);
 //! # let before = Cluster::simulated(&world);
 //! # before.start(before.plan(Change::remove(["n4"])).await?).await?;
 //! # before.close().await;
 //! # let cluster = Cluster::simulated(&world);
-//! for operation in cluster.unfinished().await? {
-//!     if operation.why() == Why::Interrupted {
-//!         operation.resume().await?.wait().await?;
-//!     }
-//! }
+//! tokio::spawn(cluster.clone().supervise(|page| eprintln!("{page}")));
+//! # tokio::time::sleep(std::time::Duration::from_secs(60)).await;
 //! # assert_eq!(cluster.status().await?.members, 3);
 //! # Ok(()) }
 //! ```
@@ -290,6 +286,7 @@ mod hooks;
 #[cfg(test)]
 mod mutation;
 mod next;
+mod page;
 mod progress;
 #[cfg(test)]
 mod property;
@@ -324,8 +321,11 @@ pub use builder::ClusterBuilder;
 pub use cluster::Cluster;
 pub use draft::Draft;
 pub use error::{Error, ErrorReason};
-pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
+pub use history::{
+    Asked, Damaged, History, Intervention, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, State, Why,
+};
 pub use hooks::{HookResult, Hooks};
+pub use inspect::figures::Figure;
 pub use inspect::outage::{Outage, OutageAdvice, OutageHost};
 pub use inspect::rows::RowStatus;
 pub use inspect::safety::{StopRequest, WipeRequest};
@@ -338,7 +338,7 @@ pub use kwdb_scale_core::hook::{Hook, HookNode};
 pub use kwdb_scale_core::observation::diagnosis::Diagnosis;
 pub use kwdb_scale_core::observation::sighting::Sighting;
 pub use kwdb_scale_core::plan::cure::Cure;
-pub use kwdb_scale_core::plan::{Plan, Refusal, Start};
+pub use kwdb_scale_core::plan::{Drift, Plan, Refusal, Start};
 pub use kwdb_scale_core::ports::async_trait;
 pub use kwdb_scale_core::request::change::Change;
 pub use kwdb_scale_core::request::{
@@ -354,8 +354,9 @@ pub use next::Next;
 pub use operation::{
     Leftover, Operation, Proof, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
 };
+pub use page::Page;
 pub use progress::{Event, EventFilter, Events, Snapshot};
-pub use review::{Review, ReviewRequest};
+pub use review::{Recheck, Review, ReviewRequest};
 pub use rewrite::{Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,

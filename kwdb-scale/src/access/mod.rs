@@ -32,6 +32,7 @@ pub(crate) use transport::Hosts;
 
 use crate::error::Error;
 use crate::history::ownership::deciding_seeds;
+use crate::progress::SimulatedLog;
 use crate::spec::{Control, Resolved, Sql};
 
 /// The deadline for the SQL login after the TCP connection is established.
@@ -188,6 +189,14 @@ impl Access {
             Self::Real(real) => Some(real),
             #[cfg(feature = "sim")]
             Self::Simulated(_) => None,
+        }
+    }
+
+    pub(crate) fn simulated_log(&self) -> Option<Arc<SimulatedLog>> {
+        match self {
+            Self::Real(_) => None,
+            #[cfg(feature = "sim")]
+            Self::Simulated(simulated) => simulated.world.event_log(),
         }
     }
 

@@ -10,7 +10,7 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{Damaged, FinishedOperations, History, Revision};
+use crate::history::{Damaged, FinishedOperations, History, Past, Revision};
 use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
@@ -107,6 +107,54 @@ impl Cluster {
         Ok(self.read_history(&FinishedOperations::new()).await?.only(cluster))
     }
 
+    /// Reads the journals on which the outlook and the undo of the operation `id` depend: the newer ones, and the
+    /// recent ones.
+    pub(crate) async fn history_since(&self, id: &str, cluster: &ClusterId) -> Result<History, Error> {
+        let journals = &*self.0.journals;
+        let mut ids = journals.recent(RECENT_OPERATIONS).await.map_err(journals_error)?;
+
+        // Only the newest journals have no gaps.
+        let oldest_of_newest = ids.iter().rev().nth(RECENT_OPERATIONS - 1).cloned();
+        if let Some(oldest) = oldest_of_newest {
+            if id < oldest.as_str() {
+                return self.history_of(cluster).await;
+            }
+            ids.retain(|other| *other >= oldest);
+        }
+
+        let history =
+            History::read(journals, ids, &FinishedOperations::new()).await.map_err(journals_error)?;
+        Ok(self.with_last_events(history).await.only(cluster))
+    }
+
+    /// Reads one operation, and finds out whether it runs. Returns `None` if its journal is missing or empty.
+    pub(crate) fn read_operation<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Past>, Error>> {
+        Box::pin(async move {
+            let known = FinishedOperations::new();
+            let history = History::read(&*self.0.journals, vec![id.to_owned()], &known).await;
+            let history = self.with_last_events(history.map_err(journals_error)?).await;
+            if let Some(journal) = history.damaged().next() {
+                return Err(damage_error(journal));
+            }
+            Ok(self.with_running(history).await.get(id).cloned())
+        })
+    }
+
+    /// Reads the newest operation that `is_wanted` accepts, among those with this text in their id.
+    pub(crate) async fn find_operation(
+        &self,
+        part_of_id: &str,
+        is_wanted: fn(&Past) -> bool,
+    ) -> Result<Option<Past>, Error> {
+        let ids = self.0.journals.list().await.map_err(journals_error)?;
+        for id in ids.iter().rev().filter(|id| id.contains(part_of_id)) {
+            if let Some(past) = self.read_operation(id).await?.filter(is_wanted) {
+                return Ok(Some(past));
+            }
+        }
+        Ok(None)
+    }
+
     pub(crate) fn read_history<'a>(
         &'a self,
         known: &'a FinishedOperations,
@@ -140,6 +188,7 @@ impl Cluster {
     /// journal when an operation was interrupted. Logs that cannot be read are ignored.
     async fn with_last_events(&self, history: History) -> History {
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
+        let last = last.or_else(|| self.simulated_log()?.last_seen());
         let history = history.with_last_event(last);
 
         match self.store() {

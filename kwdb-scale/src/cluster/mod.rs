@@ -39,7 +39,7 @@ use crate::history::extent::Extent;
 use crate::history::ownership::Ownership;
 use crate::history::store::Store;
 use crate::hooks::Runner;
-use crate::progress::LastStarted;
+use crate::progress::{LastStarted, SimulatedLog};
 use crate::text;
 
 /// The deadline for optional reads, whose results only improve advice.
@@ -65,8 +65,9 @@ pub(crate) struct Extras {
 /// | get a handle | [`open`](Self::open) for a `cluster.toml`, or [`builder`](Self::builder) for a configuration in code |
 /// | add, remove or replace nodes | [`plan`](Self::plan) a [`Change`](crate::Change), then [`start`](Self::start) the plan |
 /// | see the warnings and the cost of a change first | [`review`](Self::review) |
-/// | resume after a restart | [`unfinished`](Self::unfinished), then [`Unfinished::resume`](crate::Unfinished::resume) |
-/// | resume, pause or undo one chosen operation | [`resume`](Self::resume), [`suspend`](Self::suspend), [`suspend_running`](Self::suspend_running), [`undo`](Self::undo) |
+/// | start a plan that has waited for its approval | [`recheck`](Self::recheck), then `start` with a [key](crate::Plan::key) |
+/// | resume after a restart or a failure | [`supervise`](Self::supervise), or [`unfinished`](Self::unfinished) in a loop of your own |
+/// | follow, pause, resume or undo an operation by its id | [`operation`](Self::operation) |
 /// | keep a node that is being decommissioned | [`Recommission`](crate::Recommission) |
 /// | exit | [`close`](Self::close) |
 /// | follow the progress of an operation | [`Operation::events`](crate::Operation::events) for your own, and [`follow`](Self::follow) or [`progress`](Self::progress) for any |
@@ -136,6 +137,14 @@ impl Cluster {
         self.0.access.label()
     }
 
+    /// Returns the name that tells this cluster's pages from those of another. Labels need not differ.
+    pub(crate) fn name_in_pages(&self) -> String {
+        match self.0.access.real().and_then(|real| real.resolved.id.as_ref()) {
+            Some(id) => format!("{}:{id}", self.label()),
+            None => self.label().to_owned(),
+        }
+    }
+
     /// Returns the directory of the lock, which also holds the journals by default. Returns `None` for a
     /// simulation.
     pub fn journal_directory(&self) -> Option<&Path> {
@@ -174,6 +183,11 @@ impl Cluster {
     /// [another cluster's](Self::check_store).
     pub fn store(&self) -> Option<&Arc<dyn SharedStore>> {
         self.0.extras.store.as_ref()?.shared()
+    }
+
+    /// The handles of a simulated store stand for several machines, which share nothing else.
+    pub(crate) fn simulated_log(&self) -> Option<Arc<SimulatedLog>> {
+        self.0.access.simulated_log().filter(|_| self.0.extras.store.is_none())
     }
 
     /// Puts in the lock of the shared store, if there is one, and then applies the caller's wrappers.

@@ -95,7 +95,7 @@ impl Controller {
     ) -> Result<Operation, Failure> {
         let cluster = &self.cluster;
         let plan = async {
-            let request = cluster.request_for(appraisal.desired.with_options(change))?;
+            let request = cluster.request_for(appraisal.desired.with_all_options(change)?)?;
             Ok(cluster.review_once(&request, rows).await?.into_plan()?)
         };
         let plan = plan.await;
@@ -105,8 +105,13 @@ impl Controller {
         // Controllers take a repair by `controller:…` in the history as proof that the machine is off.
         // Nothing is fenced here, so a repair is recorded as by `controller-unfenced:…`.
         let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
+        let order = match &appraisal.desired.cause {
+            Some(cause) if !plan.marks_dead_nodes() => plan.by(initiator(role)).cause(cause),
+            _ => plan.by(initiator(role)),
+        };
+
         let must_be_current = |_| cluster.must_have_revision(&appraisal.revision);
-        Ok(cluster.start_after(plan.by(initiator(role)), must_be_current).await?)
+        Ok(cluster.start_after(order, must_be_current).await?)
     }
 
     /// Plans the repair of a lost node, switches its machine off under the lock, and starts the plan.

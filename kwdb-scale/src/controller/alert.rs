@@ -5,12 +5,14 @@ use std::fmt;
 use kwdb_scale_core::observation::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::topology::{HostName, NodeId};
+use serde::{Deserialize, Serialize};
 
 use super::{Decision, Objection};
 use crate::error::Error;
 
 /// A cause that needs a person. `Display` says what has happened and what to do.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Alert {
     /// These nodes have all been down for a minute or longer. The controller fences no machine meanwhile, but
@@ -222,7 +224,7 @@ impl Alert {
         }
     }
 
-    /// Returns a key for your pager, such as `no-spare:db3`.
+    /// Returns its kind and its subject, such as `no-spare:db3`. The key of a [`Page`](crate::Page) adds the cluster.
     ///
     /// It stays the same from [`Report::Alert`](super::Report::Alert) to
     /// [`Report::Cleared`](super::Report::Cleared), although the details may change. No two standing alerts

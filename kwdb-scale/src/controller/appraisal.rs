@@ -120,6 +120,7 @@ impl Controller {
 
         let desired = if situation.must_allow_counts() { desired.allowing_counts() } else { desired };
         self.memory.note_unlisted(&conclusion.unlisted);
+        self.share_basis();
         Ok(Appraisal { conclusion, observation, history, revision, desired, unknown })
     }
 

@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::topology::{HostName, NodeId};
+use serde::{Deserialize, Serialize};
 
 use super::Alert;
 use crate::progress::Event;
 
 /// What a [`Controller`](super::Controller) does next.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Decision {
     /// The cluster has the desired members, and all are live.
@@ -119,6 +122,15 @@ impl Decision {
         matches!(self, Self::Add(_) | Self::Remove { .. })
     }
 
+    /// Returns the change of an addition or a removal.
+    pub(super) fn as_change(&self) -> Option<Change> {
+        match self {
+            Self::Add(host) => Some(Change::add([host.clone()])),
+            Self::Remove { node, .. } => Some(Change::remove([*node])),
+            _ => None,
+        }
+    }
+
     /// Returns `true` if the two differ at most in details that change from round to round.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
@@ -166,7 +178,8 @@ fn alternatives(hosts: &[HostName]) -> String {
 }
 
 /// The reason for a [`Decision::Wait`].
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Wait {
     /// An operation is running, or someone else has the lock.

@@ -8,7 +8,7 @@ use kwdb_scale_core::topology::NodeId;
 
 use super::limits::later;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Downtime {
     /// Oldest first.
     spells: Vec<Spell>,
@@ -17,7 +17,7 @@ pub(super) struct Downtime {
 }
 
 /// A time without a heartbeat.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Spell {
     expired: Timestamp,
     length: Duration,
@@ -67,10 +67,10 @@ impl Downtime {
 }
 
 /// The recent readings that have shown exactly one node down.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LoneOutages(Vec<Reading>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Reading {
     node: NodeId,
     at: Timestamp,

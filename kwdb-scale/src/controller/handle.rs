@@ -10,6 +10,7 @@ use kwdb_scale_core::ports::Clock;
 use kwdb_scale_core::topology::ClusterId;
 use tokio::sync::watch;
 
+use super::preview::Basis;
 use super::{Alert, Decision};
 use crate::cluster::Cluster;
 use crate::cluster::admission::Admission;
@@ -40,6 +41,7 @@ struct Shared {
     /// Closes when the controller exits.
     admission: Admission,
     state: Mutex<State>,
+    basis: Mutex<Basis>,
 }
 
 #[derive(Debug, Default)]
@@ -121,6 +123,7 @@ impl Handle {
             newest,
             admission: Admission::default(),
             state: Mutex::default(),
+            basis: Mutex::default(),
         }))
     }
 
@@ -128,12 +131,16 @@ impl Handle {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn basis(&self) -> MutexGuard<'_, Basis> {
+        self.0.basis.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn cluster_id(&self) -> Option<ClusterId> {
         let seen = self.state().cluster_id.clone();
         if seen.is_some() { seen } else { self.newest().id().await.ok() }
     }
 
-    fn newest(&self) -> Cluster {
+    pub(super) fn newest(&self) -> Cluster {
         self.0.newest.borrow().clone()
     }
 

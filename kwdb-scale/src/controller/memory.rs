@@ -25,7 +25,7 @@ const MOST_INTERVALS_PER_GAP: u32 = 4;
 const LONGEST_BLINDNESS: Duration = Duration::from_secs(300);
 
 /// Its times are those of the controller's own clock, which does not follow a step of the wall clock.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Memory {
     /// The time of the last attempt to read the nodes.
     pub(super) now: Timestamp,
@@ -56,7 +56,7 @@ pub(super) struct Memory {
 
 /// An operation whose last run here has stopped because its count of rows has failed or stayed
 /// open. Its journal shows only a stop, which would count against its new host.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct StopByCount {
     pub(super) operation: String,
     pub(super) has_failed: bool,
@@ -113,7 +113,7 @@ pub(super) fn only_death(observation: &Observation) -> Option<Death> {
     (nodes > 2).then_some(death)
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Watch {
     death: Death,
     watched: Duration,
@@ -258,7 +258,7 @@ impl Memory {
 }
 
 /// Consecutive failures of one action.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct FailureStreak {
     /// `None` stands for reading.
     pub(super) action: Option<Decision>,

@@ -44,6 +44,7 @@ mod machine;
 mod memory;
 mod objection;
 mod platform;
+mod preview;
 mod reader;
 mod repair;
 mod reporter;
@@ -62,6 +63,7 @@ pub use handle::Handle;
 pub use limits::Limits;
 pub use objection::Objection;
 pub use platform::{Desired, Fence, Overview, Platform};
+pub use preview::Preview;
 
 use self::limits::later;
 use self::memory::Memory;
@@ -104,7 +106,7 @@ impl Controller {
         let platform = Arc::new(platform);
         let clock = cluster.ports().clock;
         let handle = Handle::new(cluster.clone(), clock.clone());
-        let reporter = Reporter::new(platform.clone(), handle.clone(), cluster.label());
+        let reporter = Reporter::new(platform.clone(), handle.clone(), &cluster);
         Self {
             clock,
             cluster,
@@ -120,12 +122,16 @@ impl Controller {
 
     /// Lets the controller replace lost machines. Without a fence, a lost machine only raises an alert.
     pub fn fence(self, fence: impl Fence + 'static) -> Self {
-        Self { fence: Some(Arc::new(fence)), ..self }
+        let controller = Self { fence: Some(Arc::new(fence)), ..self };
+        controller.share_basis();
+        controller
     }
 
     /// Sets the times and budgets.
     pub fn limits(self, limits: Limits) -> Self {
-        Self { limits: limits.with_usable_interval(), ..self }
+        let controller = Self { limits: limits.with_usable_interval(), ..self };
+        controller.share_basis();
+        controller
     }
 
     /// Returns a handle that stays usable while [`run_until`](Self::run_until) owns the controller.

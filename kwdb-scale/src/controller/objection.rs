@@ -4,10 +4,12 @@ use std::fmt;
 
 use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::topology::NodeId;
+use serde::{Deserialize, Serialize};
 
 /// The reason for an [`Alert::NotFenced`](super::Alert::NotFenced). `Display` also says how to have the node
 /// replaced.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Objection {
     /// This live node runs on the same machine.

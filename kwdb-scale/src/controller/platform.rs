@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +10,13 @@ use async_trait::async_trait;
 use kwdb_scale_core::assess::Risk;
 use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::request::change::Change;
-use kwdb_scale_core::request::{OldData, Options, ShortReplicas};
+use kwdb_scale_core::request::{OldData, Options, SHORT_REPLICAS_RISK};
 use kwdb_scale_core::topology::HostName;
 
 use super::Report;
 use crate::inspect::status::NodeStatus;
+use crate::page::Page;
+use crate::spec::SpecError;
 
 /// The service behind a [`Controller`](super::Controller): it knows the desired members, and receives the
 /// reports.
@@ -35,6 +38,11 @@ pub trait Platform: Send + Sync {
     /// also traces its decisions and alerts.
     fn report(&self, report: &Report) {
         let _ = report;
+    }
+
+    /// Receives each alert, and its end, in the form that a pager takes. It must not block. The default does nothing.
+    fn page(&self, page: &Page) {
+        let _ = page;
     }
 }
 
@@ -65,6 +73,10 @@ impl<T: Platform + ?Sized> Platform for Arc<T> {
 
     fn report(&self, report: &Report) {
         T::report(self, report);
+    }
+
+    fn page(&self, page: &Page) {
+        T::page(self, page);
     }
 }
 
@@ -119,7 +131,10 @@ pub struct Desired {
     pub(super) spares: Vec<HostName>,
     pub(super) maintenance: BTreeSet<HostName>,
     pub(super) released: BTreeSet<String>,
+    pub(super) cause: Option<String>,
     options: Options,
+    /// The options that were set, although no controller may have them.
+    forbidden: Vec<&'static str>,
 }
 
 impl Desired {
@@ -136,7 +151,9 @@ impl Desired {
             spares: Vec::new(),
             maintenance: BTreeSet::new(),
             released: BTreeSet::new(),
+            cause: None,
             options: Options::default(),
+            forbidden: Vec::new(),
         }
     }
 
@@ -158,14 +175,39 @@ impl Desired {
 
     /// Sets the options of every change, by calling the methods of [`Change`] in `set`.
     ///
-    /// The controller never gives up data, and decides itself which machines are gone. So `old_data`,
-    /// `short_replicas`, `gone` and `take_over` have no effect here. You can [accept](Change::accept) any risk but
-    /// `replica-rows` and `count-crashed`. To allow another count, [release](Self::released) the token of that crash.
+    /// The controller never gives up data, and decides itself which machines are gone. So it refuses to add or remove a
+    /// node with `old_data`, `gone`, `take_over`, or the risks `replica-rows` and `count-crashed`. A repair goes
+    /// on without them. To allow another count, [release](Self::released) the token of that crash.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
-        let template = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
-        let mut options = Options { old_data: OldData::default(), ..template.chosen_options().clone() };
-        options.accepted.remove(CRASH_CHECK);
-        Self { options, ..self }
+        let mut options = set(Change::add(Vec::<HostName>::new())).chosen_options().clone();
+        let are_set = [
+            ("old_data", take(&mut options.old_data) != OldData::default()),
+            ("gone", take(&mut options.unlisted_gone)),
+            ("take_over", take(&mut options.take_over)),
+            (SHORT_REPLICAS_RISK, options.accepted.remove(SHORT_REPLICAS_RISK)),
+            (CRASH_CHECK, options.accepted.remove(CRASH_CHECK)),
+        ];
+        let forbidden = are_set.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
+        Self { options, forbidden, ..self }
+    }
+
+    /// Sets the reason for this list, such as the number of a ticket. Each addition and removal that follows from it
+    /// has that text as its [cause](crate::Past::cause).
+    pub fn cause(self, text: impl Into<String>) -> Self {
+        Self { cause: Some(text.into()), ..self }
+    }
+
+    /// Like [`with_options`](Self::with_options), but fails if the options of an addition or a removal were cut.
+    pub(super) fn with_all_options(&self, change: Change) -> Result<Change, crate::error::Error> {
+        if self.forbidden.is_empty() || change.goal().is_repair() {
+            return Ok(self.with_options(change));
+        }
+
+        let names = self.forbidden.join(", ");
+        let what = format!(
+            "Desired::options: only a person may choose {names}; leave that out, or plan the change by hand"
+        );
+        Err(crate::error::Error::Spec(SpecError::new(None, what)))
     }
 
     /// Makes the next change or resume journal that a person has allowed another count.

@@ -8,16 +8,19 @@ use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::words::panic_message;
 
 use super::{Alert, Decision, Handle, Platform, Report};
+use crate::cluster::Cluster;
+use crate::page::Page;
 
 pub(super) struct Reporter {
     platform: Arc<dyn Platform>,
     handle: Handle,
     label: String,
+    name_in_pages: String,
 }
 
 impl Reporter {
-    pub(super) fn new(platform: Arc<dyn Platform>, handle: Handle, label: &str) -> Self {
-        Self { platform, handle, label: label.to_owned() }
+    pub(super) fn new(platform: Arc<dyn Platform>, handle: Handle, cluster: &Cluster) -> Self {
+        Self { platform, handle, label: cluster.label().to_owned(), name_in_pages: cluster.name_in_pages() }
     }
 
     pub(super) fn report(&self, report: Report) {
@@ -31,7 +34,7 @@ impl Reporter {
             Report::Event(_) => {}
         }
 
-        let deliver = |report: &Report| catch_unwind(AssertUnwindSafe(|| self.platform.report(report)));
+        let deliver = |report: &Report| catch_unwind(AssertUnwindSafe(|| self.deliver(report)));
         if let Err(panic) = deliver(&report) {
             let failure =
                 format!("the service has panicked at the report '{report}': {}", panic_message(&*panic));
@@ -39,6 +42,17 @@ impl Reporter {
             // If this panics too, only the trace is left.
             let _ = deliver(&Report::Failed(failure));
         }
+    }
+
+    fn deliver(&self, report: &Report) {
+        if let Report::Alert(alert) | Report::Cleared(alert) = report {
+            let is_resolved = matches!(report, Report::Cleared(_));
+            self.platform.page(&Page {
+                is_resolved,
+                ..Page::new(&self.name_in_pages, &alert.key(), alert.to_string())
+            });
+        }
+        self.platform.report(report);
     }
 
     pub(super) fn report_warnings(&self, plan: &Plan) {

@@ -3,7 +3,8 @@
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::plan::{Plan, Start};
+use kwdb_scale_core::util::canonical::sha256_hex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 const LONGEST_NAME: usize = 64;
@@ -11,13 +12,23 @@ const LONGEST_NAME: usize = 64;
 const LONGEST_ENCODED_NAME: usize = 180;
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-').remove(b'@');
 
-/// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for
-/// that.
+/// Returns the id of a new journal. It includes the initiator and the key, so that a list of the ids shows them.
 ///
 /// Operations are ordered by id, so the new one sorts after `older` even if the clock has stepped back.
-pub(crate) fn new_journal_id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> String {
+pub(crate) fn new_journal_id(order: &Start, began: Timestamp, by: &str, older: &[String]) -> String {
     let time = older.iter().filter_map(|id| time_just_after(id)).fold(began, Timestamp::max);
-    format!("{}-{}-{}-{}", time.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, encode_name(by))
+    let time = time.strftime("%Y%m%dT%H%M%S.%3fZ");
+    let key = key_in_id(order).unwrap_or_default();
+    format!("{time}-{}{key}-{}-{}", order.plan.kind(), order.plan.id, encode_name(by))
+}
+
+/// Returns the part of an id that stands for the key of a start. No name can imitate it, because `~` is encoded there.
+pub(crate) fn key_in_id(order: &Start) -> Option<String> {
+    const DIGITS: usize = 16;
+
+    let mut digest = sha256_hex(format!("{} {}", order.plan.cluster_id, order.key.as_ref()?));
+    digest.truncate(DIGITS);
+    Some(format!("~{digest}"))
 }
 
 /// Returns the earliest time that sorts after the one in a journal id.

@@ -5,6 +5,7 @@ mod crashes;
 pub(crate) mod extent;
 mod hold;
 pub(crate) mod initiator;
+mod interventions;
 mod journal_id;
 mod outlook;
 pub(crate) mod ownership;
@@ -12,6 +13,7 @@ mod past;
 mod read;
 mod revision;
 pub(crate) mod row_evidence;
+mod state;
 pub(crate) mod store;
 pub(crate) mod unattended;
 
@@ -24,12 +26,14 @@ use kwdb_scale_core::topology::{Address, ClusterId};
 use crate::history::ownership::members_before;
 
 pub(crate) use crashes::KnownCrash;
-pub(crate) use journal_id::{new_journal_id, truncate_name};
+pub use interventions::{Asked, Intervention};
+pub(crate) use journal_id::{key_in_id, new_journal_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;
 pub use past::{Past, PastStep, Resumption, Why};
 pub(crate) use read::FinishedOperations;
 pub(crate) use revision::Revision;
+pub use state::State;
 
 /// A journal that cannot be read.
 #[derive(Clone, Debug)]

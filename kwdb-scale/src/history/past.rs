@@ -6,15 +6,18 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Record, StopReason};
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::crashes::CrashRecords;
 use super::hold::{hold_token, is_withdrawal};
+use super::interventions::{Asked, Intervention, interventions_in};
 use super::journal_id::initiator_in_id;
+use super::state::State;
+use crate::progress::Snapshot;
 use crate::text;
 
 /// The reason why an operation has not ended.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Why {
@@ -43,11 +46,8 @@ impl Why {
     pub(crate) fn from_ledger(ledger: &Ledger) -> Option<Self> {
         // The names differ from the commands: `Suspended` is a completed `kwscale pause`, after which no data
         // moves. `Paused` is a plain stop such as Ctrl-C, whose request is `Cancel::Leave`.
-        let is_suspended =
-            ledger.suspended.is_some() && !ledger.is_suspending() && ledger.cancel != Some(Cancel::Undo);
-
         match &ledger.ended {
-            None | Some(End::Stopped(_)) if is_suspended => Some(Self::Suspended),
+            None | Some(End::Stopped(_)) if ledger.is_suspended() => Some(Self::Suspended),
             None if ledger.cancel == Some(Cancel::Leave) => Some(Self::Paused),
             None => Some(Self::Interrupted),
             Some(End::Stopped(stopped)) if stopped.reason == StopReason::Cancelled => Some(Self::Paused),
@@ -71,6 +71,10 @@ pub struct Past {
     running_time: SignedDuration,
     steps: Vec<PastStep>,
     resumed: Vec<Resumption>,
+    cause: Option<String>,
+    interventions: Vec<Intervention>,
+    /// The part that was done by the last event in the log.
+    pub(crate) fraction: f64,
     pub(super) is_running: bool,
     /// The number of its records that pause, stop or undo it.
     halts: usize,
@@ -153,6 +157,9 @@ impl Past {
             running_time,
             steps,
             resumed: records.iter().filter_map(as_resumption).collect(),
+            cause: records.iter().find_map(as_cause),
+            interventions: interventions_in(&records),
+            fraction: 0.0,
             is_running: false,
             halts: records.iter().filter(|entry| is_halt(&entry.record)).count(),
         }))
@@ -216,6 +223,16 @@ impl Past {
         self.by.as_deref()
     }
 
+    /// Returns the [reason](crate::Start::cause) that its initiator has given.
+    pub fn cause(&self) -> Option<&str> {
+        self.cause.as_deref()
+    }
+
+    /// Returns who has asked to pause, stop, resume or undo it, oldest first.
+    pub fn interventions(&self) -> &[Intervention] {
+        &self.interventions
+    }
+
     /// Returns its resumptions, oldest first.
     pub fn resumed(&self) -> &[Resumption] {
         &self.resumed
@@ -231,7 +248,7 @@ impl Past {
         if self.is_running { Some(Why::Running) } else { Why::from_ledger(&self.ledger) }
     }
 
-    /// Returns a stable name for its state: `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or
+    /// Returns the `result` of its JSON, which is coarser than its [`state`](Self::state): `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or
     /// `cut_off`.
     pub fn result(&self) -> &'static str {
         match &self.ledger.ended {
@@ -261,6 +278,12 @@ impl Past {
         self.halts > earlier.halts
     }
 
+    /// Returns `true` if anyone but `caller` has asked for a pause, a stop or an undo after `earlier` was read.
+    pub(crate) fn was_halted_by_another(&self, earlier: &Self, caller: &str) -> bool {
+        let mut since = self.interventions.iter().skip(earlier.interventions.len());
+        since.any(|request| request.asked != Asked::Resume && request.by.as_deref() != Some(caller))
+    }
+
     /// Returns a token if a person has paused, stopped or undone it, and has not resumed it since.
     pub(crate) fn hold_token(&self) -> Option<String> {
         self.hold_token.clone()
@@ -268,8 +291,9 @@ impl Past {
 
     /// Updates the operation's last progress and running time from an event that it logged at `at`. The event
     /// log can show that it ran on after the last record in its journal.
-    pub(super) fn note_event(&mut self, at: Timestamp, last_progress: Option<Timestamp>) {
-        if let Some(last_progress) = last_progress {
+    pub(super) fn note_event(&mut self, at: Timestamp, snapshot: &Snapshot) {
+        self.fraction = self.fraction.max(snapshot.fraction);
+        if let Some(last_progress) = snapshot.last_progress {
             self.last_progress = self.last_progress.max(last_progress);
         }
         if self.ledger.ended.is_some() || at <= self.last_seen {
@@ -415,6 +439,13 @@ fn as_resumption(entry: &JournalRecord) -> Option<Resumption> {
     Some(Resumption { at: entry.at, by })
 }
 
+fn as_cause(entry: &JournalRecord) -> Option<String> {
+    match &entry.record {
+        Record::Cause { text } => Some(text.clone()),
+        _ => None,
+    }
+}
+
 #[derive(Serialize)]
 struct Summary<'a> {
     id: &'a str,
@@ -424,8 +455,12 @@ struct Summary<'a> {
     by: Option<&'a str>,
     began: Timestamp,
     resumed: &'a [Resumption],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'a str>,
+    interventions: &'a [Intervention],
     ended: Option<Timestamp>,
     seconds: i64,
+    state: State,
     result: &'static str,
     message: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -439,9 +474,7 @@ struct Summary<'a> {
     end: Option<&'a End>,
 }
 
-/// Writes a summary, as in `kwscale history`: `id`, `plan`, `cluster_id`, `goal`, `by`, `began`, `resumed`,
-/// `ended`, `seconds`, `result`, `message`, `warnings`, `steps_done`, `steps`, `why` and `end`. Adds
-/// `balancing_off_since` while it is suspended, and `failed_hooks` if it has ended in spite of them.
+/// Writes the summary of `kwscale history`, whose keys are in `docs/reference/json.md`.
 impl Serialize for Past {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Ledger { plan, cursor, ended, .. } = &self.ledger;
@@ -453,7 +486,10 @@ impl Serialize for Past {
             by: self.by(),
             began: self.began,
             resumed: &self.resumed,
+            cause: self.cause(),
+            interventions: &self.interventions,
             ended: self.ended(),
+            state: self.state(),
             seconds: self.running_time.as_secs(),
             result: self.result(),
             message: match ended {

@@ -82,12 +82,12 @@ impl History {
     /// Updates an operation's times from the event log, which can be newer than its journal. `last` is the
     /// log's final snapshot and the time of its last event.
     pub(crate) fn with_last_event(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
-        let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
+        let Some((snapshot, at)) = last else { return self };
         for entry in &mut self.0 {
             if let Entry::Operation(past) = entry
-                && past.id == id
+                && past.id == snapshot.id
             {
-                Arc::make_mut(past).note_event(at, last_progress);
+                Arc::make_mut(past).note_event(at, &snapshot);
             }
         }
         self

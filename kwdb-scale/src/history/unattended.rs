@@ -70,6 +70,10 @@ pub(crate) fn next_by_ledger(ledger: &Ledger, why: Option<Why>, stops: usize) ->
     match why {
         Why::Running | Why::Paused | Why::Suspended => Next::Leave,
         _ if ledger.has_guard_given_up() => Next::CallPerson,
+        // The run may have ended before it could stop for that crash.
+        _ if !ledger.crashes.is_empty() && ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending() => {
+            Next::CallPerson
+        }
         Why::Interrupted => Next::ResumeAfter(Duration::ZERO),
         // A stream stays enabled until someone switches it off.
         Why::Stopped(reason) if reason == StopReason::Streams || !reason.is_resumable() => Next::CallPerson,

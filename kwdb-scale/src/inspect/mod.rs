@@ -1,6 +1,7 @@
 //! Answers questions about a cluster, and changes nothing.
 
 // The page of `Cluster` lists its methods in the order of these modules.
+pub(crate) mod figures;
 pub(crate) mod outage;
 pub(crate) mod status;
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
@@ -9,7 +10,7 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Why};
-use crate::progress::{Events, NOT_SHARED, Reader, Snapshot, remote};
+use crate::progress::{Events, NOT_SHARED, Reader, SharedRun, Snapshot, remote};
 
 /// Time within which an operation notices that its store is down.
 const OUTAGE_NOTICED: Duration = Duration::from_secs(60);
@@ -40,7 +41,7 @@ impl Cluster {
     pub(super) fn running_in_folder(&self) -> Result<Option<Snapshot>, Error> {
         match self.open_event_log()? {
             Some(mut reader) => reader.snapshot().map_err(|e| self.event_log_error(&e)),
-            None => Ok(self.running_here().map(|operation| operation.snapshot())),
+            None => Ok(self.running_in_memory().map(|run| run.live().snapshot.clone())),
         }
     }
 
@@ -96,8 +97,15 @@ impl Cluster {
     }
 
     fn follow_locally(&self) -> Result<Option<Events>, Error> {
-        let Some(reader) = self.open_event_log()? else { return Ok(None) };
-        reader.follow().map_err(|e| self.event_log_error(&e))
+        match self.open_event_log()? {
+            Some(reader) => reader.follow().map_err(|e| self.event_log_error(&e)),
+            None => Ok(self.running_in_memory().map(|run| run.subscribe_from_now())),
+        }
+    }
+
+    /// Returns the run of this handle, or of another one of its simulated world.
+    pub(super) fn running_in_memory(&self) -> Option<Arc<SharedRun>> {
+        self.0.last.running().or_else(|| self.simulated_log()?.running())
     }
 
     /// Returns the progress that the shared store has reported, or else what `local` finds on this machine.

@@ -9,19 +9,24 @@ use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason, Stopped as CoreS
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::Means;
 use kwdb_scale_core::warning::Warning;
-use tokio::sync::{OnceCell, mpsc};
+use kwdb_scale_local::operator;
+use tokio::sync::OnceCell;
 
-use super::outcome::{Proof, Stopped};
-use super::pause_request::{may_suspend, must_be_no_repair};
+use super::outcome::{Proof, Stopped, interruption};
+use super::pause_request::{cannot_pause, may_suspend, must_be_no_repair};
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::error::Error;
 use crate::history::unattended::next_by_ledger;
-use crate::history::{Outlook, Why};
+use crate::history::{Outlook, Why, truncate_name};
 use crate::next::Next;
 use crate::progress::{Event, Events, SharedRun, Snapshot};
 
-/// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does
-/// not stop it.
+const NOT_FOLLOWED: &str = "it is no longer followed, and may go on in another process";
+
+/// A handle of an operation. Clones refer to the same operation, and dropping them does not stop it.
+///
+/// A *run* lasts from a start or a resume to the next stop or the end. The handle shows the progress and the result of
+/// one run, which is a task of this process, or was found by [`Cluster::operation`].
 ///
 /// Call [`Cluster::close`] before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished)
 /// lists the operation at the next start, and does so after a crash too.
@@ -29,7 +34,7 @@ use crate::progress::{Event, Events, SharedRun, Snapshot};
 /// Core's [`Operation`](kwdb_scale_core::execute::Operation) of the same name is the executor inside this
 /// task. A service does not need it.
 #[derive(Clone)]
-pub struct Operation(Arc<Handle>);
+pub struct Operation(Arc<Handle>, Option<String>);
 
 struct Handle {
     shared: Arc<SharedRun>,
@@ -51,18 +56,26 @@ impl fmt::Debug for Operation {
 
 impl Operation {
     pub(super) fn new(shared: Arc<SharedRun>, cluster: &Cluster) -> Self {
-        Self(Arc::new(Handle { shared, cluster: cluster.clone(), outlook: OnceCell::new() }))
+        Self(Arc::new(Handle { shared, cluster: cluster.clone(), outlook: OnceCell::new() }), None)
     }
 
-    /// Aborts the task, and waits until it has released the lock.
-    #[cfg(feature = "sim")]
-    pub(crate) async fn abort(&self) {
-        let task = self.0.shared.task.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
-        if let Some(task) = task {
-            task.abort();
-            let _ = task.await;
-        }
-        self.0.shared.live().listeners.clear();
+    pub(crate) fn shared(&self) -> &SharedRun {
+        &self.0.shared
+    }
+
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.0.cluster
+    }
+
+    pub(super) fn requester(&self) -> String {
+        self.1.clone().unwrap_or_else(operator)
+    }
+
+    /// Returns a handle whose requests the [journal](crate::Past::interventions) records under this name, of which it
+    /// keeps 64 characters. The default is the user and machine that run this process.
+    #[must_use]
+    pub fn by(&self, who: impl AsRef<str>) -> Self {
+        Self(self.0.clone(), Some(truncate_name(who.as_ref())))
     }
 
     /// Returns the id of its journal.
@@ -101,25 +114,7 @@ impl Operation {
     /// The first subscriber starts at the beginning of the run, unless it has missed over 1,000 events. Any
     /// other subscriber starts at the current progress.
     pub fn events(&self) -> Events {
-        let (sender, rest) = mpsc::unbounded_channel();
-        let mut live = self.0.shared.live();
-        // Only the first subscriber gets the events since the beginning.
-        let first = match live.backlog.take() {
-            None => live.snapshot.clone(),
-            Some(backlog) => {
-                for event in backlog.events {
-                    let _ = sender.send(event);
-                }
-                backlog.beginning
-            }
-        };
-
-        // A task that was aborted has reported no end, but has dropped its sender, so `has_changed` fails.
-        let has_task = self.0.shared.ended.has_changed().is_ok();
-        if live.snapshot.end.is_none() && has_task {
-            live.listeners.push(sender);
-        }
-        Events { first: Some(Event::Snapshot(first)), rest }
+        self.0.shared.subscribe()
     }
 
     /// Waits for the operation to end. Dropping the future has no effect on the operation.
@@ -142,10 +137,9 @@ impl Operation {
     /// The stop waits for the current action, and for ranges that are dropping replicas. A second call stops
     /// at once.
     ///
-    /// Use this when a person asks for a stop; `kwscale pause` is [`suspend`](Self::suspend).
-    /// [`Cluster::unfinished`](crate::Cluster::unfinished) then reports [`Why::Paused`](crate::Why::Paused),
-    /// so that a restarted service knows not to resume it. A service that exits calls
-    /// [`shutdown`](Self::shutdown) instead.
+    /// This is Ctrl-C in `kwscale`. The operation becomes [`LeftMoving`](crate::State::LeftMoving), and no service
+    /// resumes it by itself. A service usually wants [`pause`](Self::pause), or [`shutdown`](Self::shutdown) when it
+    /// exits. A run of another process can only be paused, so this does that.
     ///
     /// If the future is dropped after its first poll, the operation still stops.
     ///
@@ -161,7 +155,15 @@ impl Operation {
     /// Returns [`Stopped`] unless the operation completed first.
     #[doc(alias = "cancel")]
     pub async fn stop(&self) -> Result<Proof, Stopped> {
-        self.0.shared.canceller.cancel(Cancel::Leave);
+        match &self.0.shared.canceller {
+            Some(canceller) => canceller.by(self.requester()).cancel(Cancel::Leave),
+            None if self.0.shared.is_running() => {
+                if let Err(error) = self.try_to_pause().await {
+                    return Err(self.explain_refusal(error).await);
+                }
+            }
+            None => {}
+        }
         self.wait().await
     }
 
@@ -170,7 +172,8 @@ impl Operation {
     /// start.
     ///
     /// Exiting without this loses no record, but it leaves ranges unguarded while they drop replicas. A
-    /// running hook is cancelled, and is repeated when the operation is resumed.
+    /// running hook is cancelled, and is repeated when the operation is resumed. A run of another process goes on, and
+    /// is only no longer followed.
     ///
     /// If the future is dropped after its first poll, the operation still stops.
     ///
@@ -186,12 +189,15 @@ impl Operation {
     /// # Errors
     /// Returns [`Stopped`] with [`StopReason::Shutdown`] unless the operation ended first.
     pub async fn shutdown(&self) -> Result<Proof, Stopped> {
-        self.0.shared.canceller.shutdown();
+        match &self.0.shared.canceller {
+            Some(canceller) => canceller.shutdown(),
+            None => self.0.shared.abort().await,
+        }
         self.wait().await
     }
 
-    /// Asks the operation to stop so that no more data moves. This is `kwscale pause`. Use
-    /// [`wait`](Self::wait) to see it stop with [`StopReason::Suspended`].
+    /// Asks the operation to stop so that no more data moves. [`pause`](Self::pause) also waits for that, and
+    /// reaches any process.
     ///
     /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores
     /// the rate. KWDB still repairs ranges, and moves relational ones for constraints, localities or full
@@ -199,7 +205,6 @@ impl Operation {
     /// or stop has begun.
     ///
     /// The request is not durable: it is lost if the process ends during the current action.
-    /// [`Cluster::suspend_running`] waits until the journal has it.
     ///
     /// This does not wait, and the request stands if the handle is dropped.
     ///
@@ -215,7 +220,7 @@ impl Operation {
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
     /// if the operation is being undone, or removes dead nodes: a repair never waits before its
-    /// [data is safe](Ledger::is_data_safe).
+    /// [data is safe](Ledger::is_data_safe). The same holds if another process runs it.
     #[doc(alias = "pause")]
     pub fn suspend(&self) -> Result<(), Error> {
         self.suspend_at(Timestamp::MIN)
@@ -245,7 +250,18 @@ impl Operation {
     #[doc(alias = "until")]
     pub fn suspend_at(&self, when: Timestamp) -> Result<(), Error> {
         may_suspend(&self.ledger())?;
-        self.0.shared.canceller.suspend_at(when);
+        match &self.0.shared.canceller {
+            Some(canceller) => canceller.by(self.requester()).suspend_at(when),
+            None if self
+                .0
+                .shared
+                .live()
+                .snapshot
+                .end
+                .as_ref()
+                .is_some_and(|end| matches!(end, End::Done(_))) => {}
+            None => return Err(cannot_pause("this process does not run it; call Operation::pause")),
+        }
         Ok(())
     }
 
@@ -253,7 +269,8 @@ impl Operation {
     /// did not join. Stopped nodes stay stopped.
     ///
     /// If the operation has already stopped, this works like [`Cluster::undo`], and the snapshot of this
-    /// handle keeps showing the stop.
+    /// handle keeps showing the stop. A run of another process is paused first, so a repair can be undone only where
+    /// it runs.
     ///
     /// If the future is dropped after its first poll, a running operation is still undone. If it had stopped,
     /// see [`Cluster::undo`].
@@ -268,6 +285,10 @@ impl Operation {
     /// # Errors
     /// Returns [`Stopped`] if the operation had completed, or if the undo could not start or finish.
     pub async fn undo(&self) -> Result<Proof, Stopped> {
+        if self.0.shared.canceller.is_none() && self.0.shared.is_running() {
+            return self.undo_in_new_run().await;
+        }
+
         let was_running = self.ask_to_undo();
         let end = self.await_end().await;
         let undo_has_begun = self.ledger().cancel == Some(Cancel::Undo) && was_running;
@@ -276,10 +297,7 @@ impl Operation {
             End::Undone(lines) => Ok(Proof { lines, is_undo: true, warnings: self.warnings() }),
             // The task stopped without taking the request, so the undo needs a run of its own.
             End::Stopped(ref stopped) if !undo_has_begun && !stopped.reason.is_final() => {
-                match self.start_undo().await {
-                    Ok(undo) => undo.wait().await,
-                    Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.explain_stop(end).await }),
-                }
+                self.undo_in_new_run().await
             }
             end => Err(self.explain_stop(end).await),
         }
@@ -288,24 +306,30 @@ impl Operation {
     /// Asks the task to undo. Returns `false` if the operation has ended.
     fn ask_to_undo(&self) -> bool {
         let mut live = self.0.shared.live();
-        if live.snapshot.end.is_some() {
-            return false;
-        }
+        let (None, Some(canceller)) = (&live.snapshot.end, &self.0.shared.canceller) else { return false };
 
         live.snapshot.undoing = true;
+        live.snapshot.eta = None;
         let snapshot = Event::Snapshot(live.snapshot.clone());
         live.record(&snapshot);
-        self.0.shared.canceller.cancel(Cancel::Undo);
+        canceller.by(self.requester()).cancel(Cancel::Undo);
         true
     }
 
-    async fn start_undo(&self) -> Result<Self, Error> {
-        let history = self.0.cluster.journalled().await?;
+    async fn undo_in_new_run(&self) -> Result<Proof, Stopped> {
+        match self.start_undo().await {
+            Ok(undo) => undo.wait().await,
+            Err(error) => Err(self.explain_refusal(error).await),
+        }
+    }
+
+    /// Describes a request that could not begin. It does not wait for a run of another process.
+    async fn explain_refusal(&self, error: Error) -> Stopped {
         let id = self.id();
-        let past = history.get(&id).ok_or_else(|| {
-            Error::Ended(format!("the journal {id} is gone or damaged; recommission its nodes"))
-        })?;
-        self.0.cluster.undo(past).await
+        let end = self.snapshot().end.unwrap_or_else(|| interruption(NOT_FOLLOWED));
+        let (outlook, next) = self.read_outlook(&id, &end).await;
+        let cause = Some(Arc::new(error));
+        Stopped { id, end: Box::new(end), outlook, next, warnings: self.warnings().into(), cause }
     }
 
     async fn explain_stop(&self, end: End) -> Stopped {
@@ -323,9 +347,12 @@ impl Operation {
             let why = Why::from_ledger(&ledger);
 
             let cluster = &self.0.cluster;
-            let reading = cluster.history_of(&ledger.plan.cluster_id);
+            let reading = cluster.history_since(id, &ledger.plan.cluster_id);
             let history = tokio::time::timeout(OPTIONAL_READ_DEADLINE, reading).await;
-            let history = history.ok().and_then(Result::ok).unwrap_or_default();
+            let mut history = history.ok().and_then(Result::ok).unwrap_or_default();
+            if self.0.shared.canceller.is_none() {
+                history = cluster.with_running(history).await;
+            }
 
             let observation = match why {
                 None => None,
@@ -350,10 +377,13 @@ impl Operation {
     }
 
     /// Waits for the task to report its end. If the task was aborted, returns a stop that says so.
-    async fn await_end(&self) -> End {
+    pub(super) async fn await_end(&self) -> End {
         let mut ended = self.0.shared.ended.clone();
         let end = ended.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         end.unwrap_or_else(|| {
+            if self.0.shared.canceller.is_none() {
+                return interruption(NOT_FOLLOWED);
+            }
             End::Stopped(CoreStopped {
                 reason: StopReason::Cancelled,
                 message: "the task of the operation was aborted; its journal is intact".to_owned(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{ExecuteError, Progress};
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{LockGuard, OperationLock, PortError, PortErrorKind};
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use tracing::Instrument as _;
@@ -93,6 +94,11 @@ impl Cluster {
         self.identify_store().await;
 
         self.hold(self.ports().lock.acquire_for_repair(label)).await
+    }
+
+    /// The label of the lock contains the id of the plan.
+    pub(super) async fn is_locked_for(&self, plan: &Plan) -> bool {
+        self.ports().lock.holder().await.ok().flatten().is_some_and(|holder| holder.contains(&plan.id))
     }
 
     async fn hold(

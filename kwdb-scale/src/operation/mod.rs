@@ -3,6 +3,10 @@
 // The page of `Cluster` lists its methods in the order of these modules.
 mod start;
 
+mod by_id;
+
+mod supervise;
+
 mod unfinished;
 
 mod resume;
@@ -10,6 +14,7 @@ mod resume;
 mod pause;
 
 mod close;
+mod key;
 mod launch;
 mod leftovers;
 mod recommission;
@@ -18,6 +23,7 @@ mod follow;
 mod handle;
 mod lock;
 mod lost;
+mod mirror;
 mod outcome;
 mod pause_request;
 mod repair;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kwdb_scale_core::execute::{End, StopReason, Stopped as CoreStopped};
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::warning::{Warning, WarningKind};
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::error::Error;
@@ -44,6 +45,13 @@ impl Proof {
     }
 }
 
+/// Writes [`to_json`](Proof::to_json).
+impl Serialize for Proof {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
+    }
+}
+
 impl fmt::Display for Proof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = if self.is_undo { "undone" } else { "done" };
@@ -65,7 +73,7 @@ pub struct Stopped {
     pub(super) outlook: Arc<Outlook>,
     pub(super) next: Next,
     pub(super) warnings: Arc<[Warning]>,
-    /// The error that kept an undo from starting.
+    /// The error that kept an undo, or the stop of another process, from starting.
     pub(super) cause: Option<Arc<Error>>,
 }
 
@@ -137,6 +145,13 @@ impl Stopped {
     }
 }
 
+/// Writes [`to_json`](Stopped::to_json).
+impl Serialize for Stopped {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
+    }
+}
+
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.cause, self.end()) {
@@ -159,4 +174,15 @@ impl std::error::Error for Stopped {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         self.error().map(|cause| cause as _)
     }
+}
+
+/// Returns the end of a run that has not reported one.
+pub(super) fn interruption(message: &str) -> End {
+    let message = message.to_owned();
+    End::Stopped(CoreStopped {
+        reason: StopReason::Shutdown,
+        message,
+        evidence: Vec::new(),
+        next: Vec::new(),
+    })
 }

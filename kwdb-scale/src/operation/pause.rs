@@ -1,17 +1,20 @@
 //! Suspends operations that run elsewhere or have stopped.
 
-use std::fs;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use kwdb_scale_core::execute::Purpose;
+use kwdb_scale_local::operator;
 use tokio::time::{sleep, timeout};
 
 use super::handle::Operation;
-use super::pause_request::{FILE_NAME, POLL, cannot_pause, may_suspend, remove_request_file};
+use super::pause_request::{
+    FILE_NAME, POLL, cannot_pause, may_suspend, remove_request_file, write_request_file,
+};
 use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{Past, Why};
+use crate::history::{Past, Why, truncate_name};
 
 /// The time that a running operation has to confirm a request.
 const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(10);
@@ -40,8 +43,12 @@ impl Cluster {
     /// if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
     #[doc(alias = "pause")]
     pub async fn suspend(&self, past: &Past) -> Result<Operation, Error> {
+        self.suspend_with(past, ResumeOptions::default()).await
+    }
+
+    pub(super) async fn suspend_with(&self, past: &Past, options: ResumeOptions) -> Result<Operation, Error> {
         may_suspend(past.ledger())?;
-        self.run_again(past, Some(Purpose::Suspend), ResumeOptions::default()).await
+        self.run_again(past, Some(Purpose::Suspend), options).await
     }
 
     /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever
@@ -66,16 +73,24 @@ impl Cluster {
     /// nodes, is being undone, does not react, or is interrupted before it records the request.
     #[doc(alias = "pause")]
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
+        self.ask_to_suspend(past, &operator()).await
+    }
+
+    pub(super) async fn ask_to_suspend(&self, past: &Past, by: &str) -> Result<(), Error> {
         may_suspend(past.ledger())?;
-        if let Some(operation) = self.handle_if_running_here(past) {
-            operation.suspend()?;
+        let by = truncate_name(by);
+        if let Some(run) = self.running_in_memory().filter(|run| run.live().snapshot.id == past.id())
+            && let Some(canceller) = &run.canceller
+        {
+            may_suspend(&run.live().ledger)?;
+            canceller.by(by).suspend_at(Timestamp::MIN);
         } else if self.runs_elsewhere(past).await? {
             self.must_be_of_this_cluster(past).await?;
             // The request names no operation. It goes to the holder of the lock, which was just seen to be
             // `past`.
             match self.store() {
-                Some(store) => store.request_pause().await.map_err(|e| cannot_pause(e.chain()))?,
-                None => self.ask_other_process().await?,
+                Some(store) => store.request_pause_by(&by).await.map_err(|e| cannot_pause(e.chain()))?,
+                None => self.ask_other_process(&by).await?,
             }
         }
 
@@ -88,7 +103,9 @@ impl Cluster {
         loop {
             // Ask before reading the journal, so that the last records of an operation are not missed.
             let is_running = self.handle_if_running_here(past).is_some()
-                || matches!(self.progress().await, Ok(Some(running)) if running.id == past.id());
+                || matches!(self.progress().await, Ok(Some(running)) if running.id == past.id())
+                // A run that has only just begun has logged no event in the store.
+                || (self.store().is_some() && self.is_locked_for(&past.ledger().plan).await);
             let current =
                 Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
             let has_ended =
@@ -114,17 +131,17 @@ impl Cluster {
     }
 
     async fn runs_elsewhere(&self, past: &Past) -> Result<bool, Error> {
-        Ok(self.recent_history().await?.get(past.id()).is_some_and(|now| now.why() == Some(Why::Running)))
+        Ok(self.read_operation(past.id()).await?.is_some_and(|now| now.why() == Some(Why::Running)))
     }
 
     /// Asks another process on this machine to pause, by creating a file. That process confirms the request
     /// by removing the file.
-    async fn ask_other_process(&self) -> Result<(), Error> {
+    async fn ask_other_process(&self, by: &str) -> Result<(), Error> {
         let directory = self
             .journal_directory()
             .ok_or_else(|| cannot_pause("another handle runs it; suspend it there"))?;
         let file = directory.join(FILE_NAME);
-        fs::write(&file, "")
+        write_request_file(directory, by)
             .map_err(|e| cannot_pause(format!("{} cannot be written: {e}", file.display())))?;
 
         let confirmed = async {

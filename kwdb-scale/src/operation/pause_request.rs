@@ -1,11 +1,11 @@
 //! Requests to suspend a running operation.
 //!
-//! Another process asks by creating a file beside the operation lock. The operation confirms by removing it.
+//! Another process asks by creating a file with its name beside the operation lock. The operation confirms by removing it.
 //! Another machine asks through the shared store.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use futures_util::future::join;
 use jiff::Timestamp;
@@ -17,6 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, ErrorReason};
+use crate::history::truncate_name;
 
 pub(super) const FILE_NAME: &str = "pause.request";
 
@@ -50,9 +51,29 @@ pub(super) fn must_be_no_repair(plan: &Plan) -> Result<(), Error> {
     ))
 }
 
-/// Removes the request file. Returns `true` if there was one.
-pub(super) fn remove_request_file(directory: &Path) -> bool {
-    fs::remove_file(directory.join(FILE_NAME)).is_ok()
+/// Creates the request file. The rename keeps the operation from reading it before it has the name.
+pub(super) fn write_request_file(directory: &Path, by: &str) -> io::Result<()> {
+    let part = directory.join(format!("{FILE_NAME}.{}", std::process::id()));
+    fs::write(&part, by)?;
+    fs::rename(part, directory.join(FILE_NAME))
+}
+
+/// Removes the request file. If there was one, returns the name in it, which may be empty.
+pub(super) fn remove_request_file(directory: &Path) -> Option<String> {
+    let file = directory.join(FILE_NAME);
+    if !file.is_file() {
+        return None;
+    }
+
+    let by = fs::read_to_string(&file).unwrap_or_default();
+    fs::remove_file(file).ok().map(|()| by)
+}
+
+fn pause_for(by: Option<String>, canceller: &Canceller) {
+    if let Some(by) = by.filter(|by| !by.is_empty()) {
+        canceller.by(truncate_name(&by));
+    }
+    canceller.suspend_at(Timestamp::MIN);
 }
 
 /// Pauses the operation as soon as another process asks for that, and never returns. A process on this
@@ -70,9 +91,8 @@ pub(super) async fn listen_for_requests(
             sleep(POLL).await;
             let directory = directory.to_owned();
             let removal = spawn_blocking(move || remove_request_file(&directory));
-            let was_requested = removal.await.unwrap_or(false);
-            if was_requested {
-                canceller.suspend_at(Timestamp::MIN);
+            if let Ok(Some(by)) = removal.await {
+                pause_for(Some(by), canceller);
             }
         }
     };
@@ -82,7 +102,7 @@ pub(super) async fn listen_for_requests(
         while !matches!(store.is_pause_requested().await, Ok(true)) {
             let _ = timeout(STORE_POLL, ask_store_now.notified()).await;
         }
-        canceller.suspend_at(Timestamp::MIN);
+        pause_for(store.pause_requester().await.ok().flatten(), canceller);
     };
 
     join(local, remote).await;

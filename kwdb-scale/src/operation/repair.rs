@@ -123,9 +123,7 @@ impl Cluster {
             if self.suspend_running(&repair).await.is_err() {
                 return false;
             }
-            let plan = &repair.ledger().plan.id;
-            while self.ports().lock.holder().await.ok().flatten().is_some_and(|holder| holder.contains(plan))
-                || self.running_last_part().await.is_some()
+            while self.is_locked_for(&repair.ledger().plan).await || self.running_last_part().await.is_some()
             {
                 tokio::time::sleep(POLL).await;
             }

@@ -18,7 +18,7 @@ use super::launch::OwnChecks;
 use super::lock::HeldLock;
 use super::lost::check_gone;
 use super::spawn::Run;
-use super::start::Configuration;
+use super::start::{Configuration, must_not_pose_as_controller};
 use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
@@ -32,12 +32,12 @@ type WorkUnderLock<'a, E> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Resul
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct ResumeOptions {
-    by: Option<String>,
+    pub(super) by: Option<String>,
     accepted: BTreeSet<String>,
     gone: Vec<NodeRef>,
     /// The caller has decided from the state in which it listed the operation.
     pub(super) needs_listed_state: bool,
-    /// The caller has decided from this state of all journals.
+    /// A controller has decided from this state of all journals.
     pub(crate) revision: Option<Revision>,
 }
 
@@ -45,8 +45,8 @@ impl ResumeOptions {
     /// Records the initiator, such as a user of your service. The default is the user and machine that run
     /// this process.
     ///
-    /// The history returns the first 64 characters as they were given. See [`Plan::by`](crate::Plan::by) for
-    /// the reserved prefixes.
+    /// The history returns the first 64 characters as they were given. The names of controllers are refused, as
+    /// in [`Plan::by`](crate::Plan::by).
     pub fn by(self, who: impl Into<String>) -> Self {
         Self { by: Some(who.into()), ..self }
     }
@@ -86,9 +86,6 @@ impl ResumeOptions {
 impl Cluster {
     /// Resumes an operation as a task. If an undo or a suspension has begun, completes that instead.
     ///
-    /// This also ends a pause that began after `past` was read. A service that resumes by itself should call
-    /// [`Unfinished::resume`](crate::Unfinished::resume), which refuses then.
-    ///
     /// If the future is dropped, the task does not start and the lock is released. If the journal already has
     /// the request, the operation is listed as [interrupted](Why::Interrupted), even if it was paused before.
     ///
@@ -102,7 +99,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended. An
+    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended. Fails with
+    /// [`ErrorReason::Outdated`] if someone else has paused, stopped or undone it after `past` was read. An
     /// undo that has begun can also fail as [`undo`](Self::undo) does.
     pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
         self.resume_with(past, ResumeOptions::default()).await
@@ -188,6 +186,9 @@ impl Cluster {
         Box::pin(async move {
             must_be_acceptable(&options.accepted)?;
             let _delays_close = self.0.admission.enter().await?;
+            if options.revision.is_none() {
+                must_not_pose_as_controller(options.by.as_deref())?;
+            }
             let by = options.by.unwrap_or_else(operator);
             let ledger = past.ledger();
             self.must_be_cluster(&ledger.plan.cluster_id).await?;
@@ -212,8 +213,12 @@ impl Cluster {
             } else {
                 self.lock(&label).await?
             };
-            if options.needs_listed_state {
-                lock.unlock_on_error(self.must_be_as_listed(past)).await?;
+            if purpose.is_none() && options.revision.is_none() {
+                let is_outdated = |current: &Past| {
+                    current.was_halted_by_another(past, &history::truncate_name(&by))
+                        || (options.needs_listed_state && current.was_halted_since(past))
+                };
+                lock.unlock_on_error(self.must_be_as_listed(past, is_outdated)).await?;
             }
             if let Some(revision) = &options.revision {
                 lock.unlock_on_error(self.must_have_revision(revision)).await?;
@@ -245,6 +250,7 @@ impl Cluster {
                 means,
                 began: past.began(),
                 progressed: past.last_progress(),
+                fraction: past.fraction,
                 by,
                 notes: fallback.into_iter().map(Progress::warning).collect(),
             };
@@ -254,23 +260,26 @@ impl Cluster {
 
     /// Fails if the operation was paused, stopped or undone after the caller read `listed`. The caller holds
     /// the lock, so that cannot change.
-    async fn must_be_as_listed(&self, listed: &Past) -> Result<(), Error> {
+    async fn must_be_as_listed(
+        &self,
+        listed: &Past,
+        is_outdated: impl Fn(&Past) -> bool,
+    ) -> Result<(), Error> {
         let current =
             Past::read(&*self.0.journals, listed.id()).await.map_err(|e| Error::port("the journals", e))?;
         // An operation that has ended has no `why`. It passes here, because the executor refuses it.
-        if !current.is_some_and(|current| current.why().is_some() && current.was_halted_since(listed)) {
+        if !current.is_some_and(|current| current.why().is_some() && is_outdated(&current)) {
             return Ok(());
         }
 
-        let why =
-            "it was paused, stopped or undone after it was listed; list the unfinished operations again";
+        let why = "it was paused, stopped or undone after it was read; read it again";
         let error = PortError::new(PortErrorKind::Denied, why);
         Err(Error::because(ErrorReason::Outdated, format!("operation {} is not resumed", listed.id()), error))
     }
 
     /// Fails if an undo of `past` would revert changes of a newer operation, or if those are unknown.
     async fn must_not_revert_newer(&self, past: &Past) -> Result<(), Error> {
-        let history = self.history_of(&past.ledger().plan.cluster_id).await?;
+        let history = self.history_since(past.id(), &past.ledger().plan.cluster_id).await?;
         let overlaps = history.undo_overlaps(past).map_err(|damaged| {
             let why = format!("the changes of a newer operation are unknown: {}", damaged.why);
             cannot_undo(past, ErrorReason::JournalDamaged, why)
@@ -301,8 +310,10 @@ impl Cluster {
 
         // Settings that a newer operation has changed for good, or has taken over, must not be restored.
         if !ledger.saved.is_empty() {
-            launch.ceded_settings =
-                self.history_of(&ledger.plan.cluster_id).await?.lasting_settings_since(past.id());
+            launch.ceded_settings = self
+                .history_since(past.id(), &ledger.plan.cluster_id)
+                .await?
+                .lasting_settings_since(past.id());
         }
 
         // Other operations may have changed the members since the plan was made.

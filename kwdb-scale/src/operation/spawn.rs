@@ -1,12 +1,12 @@
 //! Creates an operation's task, its event logs and its handle.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use jiff::Timestamp;
-use kwdb_scale_core::execute::{Cancel, Canceller, End, Ledger, Operation as CoreOperation, Progress};
+use kwdb_scale_core::execute::{Cancel, End, Ledger, Operation as CoreOperation, Progress};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Clock, Means};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
 use super::handle::Operation;
@@ -14,7 +14,7 @@ use super::lock::HeldLock;
 use super::pause_request;
 use super::task::Task;
 use crate::cluster::Cluster;
-use crate::progress::{self, Backlog, Event, LiveProgress, SharedRun, Snapshot};
+use crate::progress::{self, Backlog, Event, Overall, SharedRun, Snapshot};
 
 pub(crate) struct Run {
     /// The id of its journal.
@@ -27,6 +27,8 @@ pub(crate) struct Run {
     pub(crate) began: Timestamp,
     /// The time of its last progress.
     pub(crate) progressed: Timestamp,
+    /// The part that earlier runs have done.
+    pub(crate) fraction: f64,
     pub(crate) by: String,
     /// Messages to publish before the operation's first event.
     pub(crate) notes: Vec<Progress>,
@@ -36,8 +38,8 @@ impl Operation {
     /// Spawns the operation's task. Other processes can follow it through the event log in the journal
     /// directory.
     pub(crate) fn spawn(run: Run, cluster: &Cluster) -> Self {
-        let Run { id, operation, lock, clock, means, began, progressed, by, notes } = run;
-        let ledger = Arc::new(operation.ledger().clone());
+        let Run { id, operation, lock, clock, means, began, progressed, fraction, by, notes } = run;
+        let ledger = operation.ledger().clone();
         let is_undo = ledger.cancel == Some(Cancel::Undo);
         let snapshot = Snapshot {
             step: ledger.cursor,
@@ -45,6 +47,7 @@ impl Operation {
             undoing: is_undo,
             label: Some(cluster.label().to_owned()),
             last_progress: Some(progressed),
+            fraction,
             ..Snapshot::new(id, &ledger.plan, began, clock.now())
         };
 
@@ -75,21 +78,11 @@ impl Operation {
             )
         });
 
-        let (end, ended) = watch::channel(None);
-        let shared = Arc::new(SharedRun {
-            live: Mutex::new(LiveProgress {
-                backlog: Some(Backlog { beginning: snapshot.clone(), events: Vec::new() }),
-                snapshot,
-                ledger,
-                listeners: Vec::new(),
-                recorders,
-            }),
-            canceller: operation.canceller(),
-            means,
-            ended,
-            task: Mutex::default(),
-            is_undo,
-        });
+        let overall = Overall::new(&ledger, fraction, clock.now());
+        let (shared, end) = SharedRun::new(snapshot.clone(), ledger);
+        let shared = Arc::new(SharedRun { canceller: Some(operation.canceller()), means, is_undo, ..shared });
+        shared.live().backlog = Some(Backlog { beginning: snapshot, events: Vec::new() });
+        shared.live().recorders = recorders;
 
         let task = Task {
             operation,
@@ -97,12 +90,16 @@ impl Operation {
             clock,
             shared: shared.clone(),
             cluster: cluster.clone(),
+            overall,
             local_log,
             shared_log,
         };
         let task = tokio::spawn(task.drive(notes, end).instrument(span));
         *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         cluster.0.last.set(&shared);
+        if let Some(log) = cluster.simulated_log() {
+            log.set(&shared);
+        }
         Self::new(shared, cluster)
     }
 
@@ -112,25 +109,10 @@ impl Operation {
         snapshot.apply(now, &Progress::Ended { end: end.clone() });
 
         let mut ledger = Ledger::new(plan);
-        ledger.ended = Some(end.clone());
+        ledger.ended = Some(end);
 
-        let (_, ended) = watch::channel(Some(end));
-        let live = Mutex::new(LiveProgress {
-            snapshot,
-            ledger: Arc::new(ledger),
-            listeners: Vec::new(),
-            recorders: Vec::new(),
-            backlog: None,
-        });
-        let shared = Arc::new(SharedRun {
-            live,
-            canceller: Canceller::default(),
-            means: None,
-            ended,
-            task: Mutex::default(),
-            is_undo: false,
-        });
-        Self::new(shared, cluster)
+        let (shared, _) = SharedRun::new(snapshot, ledger);
+        Self::new(Arc::new(shared), cluster)
     }
 }
 

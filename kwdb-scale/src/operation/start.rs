@@ -25,8 +25,10 @@ use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::cluster::journals::damage_error;
 use crate::error::Error;
+use crate::history::initiator::is_controller;
 use crate::history::{self, History, Past};
 use crate::review::validate::validate_plan;
+use crate::spec::SpecError;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Configuration {
@@ -41,6 +43,8 @@ impl Cluster {
     /// A plan that clears old data must be [approved](crate::Plan::approve) first. The task compares the
     /// cluster with the plan before it changes anything. If they differ, [`Operation::wait`] returns
     /// [`StopReason::Refused`](kwdb_scale_core::execute::StopReason::Refused).
+    ///
+    /// With a [key](crate::Plan::key), a repeated start returns the operation of the first one.
     ///
     /// A repair displaces a running one whose [data is safe](kwdb_scale_core::execute::Ledger::is_data_safe).
     ///
@@ -60,13 +64,20 @@ impl Cluster {
     /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or
     /// [`Error::OtherCluster`]. Returns [`Error::Refused`] if a check of the configuration or a
     /// [custom check](crate::ClusterBuilder::check) refuses; both run again here. Unless it is a repair, a
-    /// plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
+    /// plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now. Fails with
+    /// [`KeyReused`](crate::ErrorReason::KeyReused) if its key belongs to another plan.
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
         self.start_order(order.into()).await
     }
 
     fn start_order(&self, order: Start) -> BoxFuture<'_, Result<Operation, Error>> {
-        Box::pin(self.start_after(order, |_| async { Ok(()) }))
+        Box::pin(async move {
+            must_not_pose_as_controller(order.by.as_deref())?;
+            match history::key_in_id(&order) {
+                Some(key) => self.start_once(order, &key).await,
+                None => self.start_after(order, |_| async { Ok(()) }).await,
+            }
+        })
     }
 
     /// Like [`start`](Self::start), but does `work` under the lock first. If that fails, no journal is
@@ -129,7 +140,7 @@ impl Cluster {
         let by = order.by.clone().unwrap_or_else(operator);
         // The new id must sort after the newest one, even if the clock has stepped back.
         let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
-        let id = history::new_journal_id(plan, began, &by, &older);
+        let id = history::new_journal_id(&order, began, &by, &older);
         let journal = self.open_journal(&id).await?;
 
         let expected = Some(expected::by_plan(plan, &plan.gateways));
@@ -148,7 +159,7 @@ impl Cluster {
         let accepted = operation.ledger().accepted().clone();
         self.succeed_older_operations(&mut operation, &id, &accepted, lock.clone()).await;
 
-        Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
+        Ok(Run { id, operation, lock, clock, means, began, progressed: began, fraction: 0.0, by, notes })
     }
 
     /// Checks whether a plan could be started now. Use it before you ask a person for confirmation.
@@ -320,6 +331,16 @@ impl Cluster {
         }
         Err(Error::Unfinished { id: past.id().to_owned(), settings: unrestored })
     }
+}
+
+/// Controllers trust the journals under their names, and take a repair as proof that its machine is off.
+pub(super) fn must_not_pose_as_controller(by: Option<&str>) -> Result<(), Error> {
+    let Some(by) = by.filter(|by| is_controller(by)) else { return Ok(()) };
+    let what = format!(
+        "by: '{}' is the name of a controller; put a prefix of your own before it",
+        by.escape_debug()
+    );
+    Err(Error::Spec(SpecError::new(None, what)))
 }
 
 /// Returns `true` if the first gateway that answers reports `value` for the setting, or if none answers.

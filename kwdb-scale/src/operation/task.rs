@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{Advance, End, EventStream, Operation, Progress, StopReason};
 use kwdb_scale_core::ports::Clock;
 use tokio::sync::{Notify, watch};
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::lock::HeldLock;
 use super::pause_request;
 use crate::cluster::Cluster;
-use crate::progress::{SharedRun, Snapshot};
+use crate::progress::{Overall, SharedRun, Snapshot};
 
 /// The time for which the executor runs before it yields to other tasks.
 const TIME_SLICE: Duration = Duration::from_millis(200);
@@ -29,6 +29,7 @@ pub(super) struct Task {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) shared: Arc<SharedRun>,
     pub(super) cluster: Cluster,
+    pub(super) overall: Overall,
     /// The tasks that write the event logs, on this machine and in the shared store.
     pub(super) local_log: Option<JoinHandle<()>>,
     pub(super) shared_log: Option<JoinHandle<()>>,
@@ -47,11 +48,12 @@ impl Task {
 
         let store = cluster.store().map(Arc::as_ref);
         let ask_store_now = Notify::new();
+        let canceller = self.operation.canceller();
         let listening = pause_request::listen_for_requests(
             cluster.journal_directory(),
             store,
             &ask_store_now,
-            &shared.canceller,
+            &canceller,
         );
 
         // Listening for pause requests and holding the store's lock never finish. They last as long as the
@@ -108,23 +110,23 @@ impl Task {
             loop {
                 tokio::select! {
                     biased;
-                    Some(progress) = events.next() => self.shared.publish(self.clock.now(), progress),
+                    Some(progress) = events.next() => publish(&self.shared, &mut self.overall, self.clock.now(), progress),
                     advance = &mut advancing => break advance,
                 }
             }
         };
 
         // Publish the events that are still queued, without waiting for more.
+        self.shared.live().ledger = Arc::new(self.operation.ledger().clone());
         while let Some(Some(progress)) = events.next().now_or_never() {
             self.publish(progress);
         }
-        self.shared.live().ledger = Arc::new(self.operation.ledger().clone());
         advance
     }
 
     /// Completes the event logs and releases the lock, so that the caller may start another operation at
     /// once.
-    async fn close(self, end: &End) {
+    async fn close(mut self, end: &End) {
         if self.shared.live().snapshot.end.is_none() {
             self.publish(Progress::Ended { end: end.clone() });
         }
@@ -145,8 +147,23 @@ impl Task {
         await_last_write(self.local_log).await;
     }
 
-    fn publish(&self, progress: Progress) {
-        self.shared.publish(self.clock.now(), progress);
+    fn publish(&mut self, progress: Progress) {
+        publish(&self.shared, &mut self.overall, self.clock.now(), progress);
+    }
+}
+
+/// Publishes an event of the executor, and what it means for the whole operation.
+fn publish(shared: &SharedRun, overall: &mut Overall, at: Timestamp, progress: Progress) {
+    let report = {
+        let live = shared.live();
+        let follows_plan =
+            !live.snapshot.undoing && live.ledger.cancel.is_none() && !live.ledger.is_suspending();
+        if follows_plan { overall.follow(&live.ledger, at, &progress) } else { None }
+    };
+
+    shared.publish(at, progress);
+    if let Some(report) = report {
+        shared.publish(at, report);
     }
 }
 

@@ -107,10 +107,11 @@ impl Unfinished {
         &self.past
     }
 
-    /// Resumes it as a task, unless it was paused, stopped or undone after it was listed.
+    /// Resumes it as a task.
     ///
     /// # Errors
-    /// Fails with [`Outdated`](crate::ErrorReason::Outdated) in that case. See also [`Cluster::resume`].
+    /// Fails with [`Outdated`](crate::ErrorReason::Outdated) if it has stopped again after it was listed, because its
+    /// [`next`](Self::next) may have changed. See also [`Cluster::resume`].
     pub async fn resume(self) -> Result<Operation, Error> {
         self.resume_with(ResumeOptions::default()).await
     }

@@ -10,7 +10,7 @@ use kwdb_scale_core::execute::{End, Progress, WaitReason};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_core::warning::Warning;
-use kwdb_scale_core::words::{about, size};
+use kwdb_scale_core::words::size;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -35,7 +35,7 @@ pub struct Snapshot {
     pub ended: Option<Timestamp>,
     /// The initiator of this run, such as `ops@bastion`.
     pub by: Option<String>,
-    /// The id of the process that runs it.
+    /// The id of the process that runs it, or 0 if only its journal is known.
     pub pid: u32,
     /// `true` if that process is on this machine, and a signal or a debugger has suspended it. Nothing then guards
     /// the cluster.
@@ -68,7 +68,10 @@ pub struct Snapshot {
     /// `None` if its stored events do not have that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_progress: Option<Timestamp>,
-    /// The estimated time until the replicas have moved, if known.
+    /// The part of the whole operation that is done, from 0 to 1. It never falls, and is 1 only after a success.
+    #[serde(default)]
+    pub fraction: f64,
+    /// The estimated time until the whole operation ends. `None` if that is unknown, as during an undo.
     pub eta: Option<SignedDuration>,
     /// A description of the current wait.
     pub waiting_for: Option<String>,
@@ -113,6 +116,7 @@ impl Snapshot {
             is_upper_bound: false,
             spread: None,
             last_progress: Some(since),
+            fraction: 0.0,
             eta: None,
             waiting_for: None,
             wait_reason: None,
@@ -151,12 +155,10 @@ impl Snapshot {
             }
             Progress::Warning { warning, .. } => self.add_warning(warning),
             Progress::Acting { .. } => self.set_wait(None),
-            Progress::Replicas { left, of, eta, .. } => {
-                self.replicas = Some((*left, *of));
-                self.eta = *eta;
-            }
-            Progress::Bytes { left, of, eta } => {
-                self.bytes = Some((*left, *of));
+            Progress::Replicas { left, of, .. } => self.replicas = Some((*left, *of)),
+            Progress::Bytes { left, of, .. } => self.bytes = Some((*left, *of)),
+            Progress::Overall { fraction, eta } => {
+                self.fraction = *fraction;
                 self.eta = *eta;
             }
             Progress::TimeSeriesBytes { left, of, is_upper_bound } => {
@@ -169,6 +171,10 @@ impl Snapshot {
                 self.set_wait(None);
                 self.end = Some(end.clone());
                 self.ended = Some(at);
+                self.eta = None;
+                if matches!(end, End::Done(_)) {
+                    self.fraction = 1.0;
+                }
             }
             Progress::WaitReason { reason } => {
                 self.waiting_for = Some(reason.to_string());
@@ -209,23 +215,19 @@ impl Snapshot {
         self.time_series_bytes = None;
         self.is_upper_bound = false;
         self.spread = None;
-        self.eta = None;
         self.set_wait(None);
     }
 
-    fn write_bytes_and_eta(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_bytes(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some((bytes, _)) = self.bytes {
             let bound = if self.is_upper_bound { "at most " } else { "" };
             write!(f, " ({bound}{})", size(bytes))?;
-        }
-        if let Some(eta) = self.eta {
-            write!(f, ", {}", about(eta))?;
         }
         Ok(())
     }
 }
 
-/// One line, such as `scale-in of n4: step 2 of 4, 31 of 58 replicas left, about 2 min`.
+/// One line, such as `scale-in of n4: step 2 of 4, 31 of 58 replicas left; 40 % done, about 2 min left`.
 impl fmt::Display for Snapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.goal)?;
@@ -247,7 +249,7 @@ impl fmt::Display for Snapshot {
         if let Some((left, of)) = self.replicas {
             write!(f, ", {left} of {of} replicas left")?;
             if left > 0 {
-                self.write_bytes_and_eta(f)?;
+                self.write_bytes(f)?;
             }
         } else if let Some(doing) = &self.doing {
             write!(f, ", {doing}")?;
@@ -257,6 +259,9 @@ impl fmt::Display for Snapshot {
         let is_wait_shown = self.replicas.is_some() && self.wait_reason.is_some();
         if !is_wait_shown && let Some(what) = &self.waiting_for {
             write!(f, ", waiting: {what}")?;
+        }
+        if self.eta.is_some() {
+            write!(f, "; {}", Progress::Overall { fraction: self.fraction, eta: self.eta })?;
         }
         Ok(())
     }
@@ -341,6 +346,11 @@ pub struct Events {
 }
 
 impl Events {
+    /// Returns the next event if it has arrived already.
+    pub(crate) fn next_if_ready(&mut self) -> Option<Event> {
+        self.first.take().or_else(|| self.rest.try_recv().ok())
+    }
+
     /// Waits for the next event. Returns `None` after the operation has ended.
     pub async fn next(&mut self) -> Option<Event> {
         match self.first.take() {
@@ -387,6 +397,7 @@ mod tests {
             is_upper_bound: false,
             spread: None,
             last_progress: None,
+            fraction: 0.0,
             eta: None,
             waiting_for: None,
             wait_reason: None,
@@ -403,7 +414,8 @@ mod tests {
         let mut snapshot = scale_in_at_step_2();
         let at = Timestamp::UNIX_EPOCH;
         let eta = Some(SignedDuration::from_secs(120));
-        snapshot.apply(at, &Progress::Replicas { left, of, per_minute: 15.0, eta });
+        snapshot.apply(at, &Progress::Replicas { left, of, per_minute: 15.0, eta: None });
+        snapshot.apply(at, &Progress::Overall { fraction: 0.4, eta });
         let reason = WaitReason::Replicas { nodes: Vec::new(), left };
         snapshot.apply(at, &Progress::WaitReason { reason });
         snapshot
@@ -419,12 +431,13 @@ mod tests {
     #[test]
     fn snapshot_displays_a_wait_unless_it_repeats_the_replica_count() {
         let mut snapshot = scale_in_with_replicas_left(31, 58);
-        let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
+        let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left";
+        let overall = "40 % done, about 2 min left";
 
-        assert_eq!(snapshot.to_string(), line, "the count already says this");
+        assert_eq!(snapshot.to_string(), format!("{line}; {overall}"), "the count already says this");
 
         snapshot.apply(snapshot.began, &waiting_for("n1 is down"));
-        assert_eq!(snapshot.to_string(), format!("{line}, waiting: n1 is down"));
+        assert_eq!(snapshot.to_string(), format!("{line}, waiting: n1 is down; {overall}"));
     }
 
     #[test]

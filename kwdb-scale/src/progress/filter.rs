@@ -11,11 +11,12 @@ use super::event::Event;
 const UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 /// Minimum interval before an identical line is repeated.
 const REPEAT_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
+const OVERALL_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
 /// Selects the events that are worth a line in a log, as `kwscale apply` does.
 ///
 /// An operation reports after every poll. The filter passes each step, action, note and warning, an update of
-/// a count or a wait every five seconds, and an unchanged one once a minute. It leaves out details, and events
+/// a count or a wait every five seconds, an unchanged one once a minute, and the time left twice a minute. It leaves out details, and events
 /// whose text another event or the result has.
 ///
 /// ```no_run
@@ -33,6 +34,7 @@ const REPEAT_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 pub struct EventFilter {
     /// The last line about each subject in the current step, with its time.
     last: BTreeMap<String, (String, Timestamp)>,
+    overall_at: Option<Timestamp>,
 }
 
 impl EventFilter {
@@ -69,6 +71,7 @@ impl EventFilter {
             Progress::TimeSeriesBytes { .. } => "time-series bytes".to_owned(),
             Progress::Comparing { .. } => "comparing".to_owned(),
             Progress::Spread { .. } => "spread".to_owned(),
+            Progress::Overall { .. } => return self.is_overall_due(*at),
             // Waits have the same subject if their texts begin alike, apart from numbers.
             Progress::Waiting { .. } => {
                 text.chars().filter(|c| !c.is_ascii_digit()).take(WAIT_SUBJECT_CHARS).collect()
@@ -82,6 +85,16 @@ impl EventFilter {
         });
         if is_due {
             self.last.insert(subject, (text, *at));
+        }
+        is_due
+    }
+
+    /// The first estimate is only the forecast, which the caller has seen with the plan.
+    fn is_overall_due(&mut self, at: Timestamp) -> bool {
+        let last = self.overall_at.get_or_insert(at);
+        let is_due = at.duration_since(*last) >= OVERALL_INTERVAL;
+        if is_due {
+            *last = at;
         }
         is_due
     }

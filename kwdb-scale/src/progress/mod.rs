@@ -3,6 +3,7 @@
 mod event;
 mod filter;
 mod log;
+mod overall;
 pub(crate) mod remote;
 mod replay;
 mod running;
@@ -10,7 +11,8 @@ mod running;
 pub use event::{Event, Events, Snapshot};
 pub use filter::EventFilter;
 pub(crate) use log::{Reader, record};
-pub(crate) use running::{Backlog, LastStarted, LiveProgress, SharedRun, trace_warning};
+pub(crate) use overall::Overall;
+pub(crate) use running::{Backlog, LastStarted, SharedRun, SimulatedLog, trace_warning};
 
 pub(crate) const NOT_SHARED: &str =
     "it runs on another machine; to see its progress here, share a store (ClusterBuilder::store)";

@@ -51,40 +51,43 @@ pub(super) fn follow(events: Vec<Event>, source: impl Source) -> Option<Events> 
         at: first.since,
         progress: Progress::StepStarted { step: first.step, of: first.of, what },
     });
-    let pending = step.into_iter().chain(events).collect();
 
     let (sender, rest) = mpsc::unbounded_channel();
-    tokio::spawn(forward_run(run, pending, source, sender));
+    if forward(&run, step.into_iter().chain(events), &sender) {
+        tokio::spawn(forward_new(run, source, sender));
+    }
     Some(Events { first: Some(Event::Snapshot(first)), rest })
 }
 
-/// Sends the changes in `pending` and then those of `source`, until the run ends or nobody listens.
-async fn forward_run(
-    run: Option<RunId>,
-    mut pending: Vec<Event>,
-    mut source: impl Source,
-    sender: mpsc::UnboundedSender<Event>,
-) {
+/// Sends the changes of `source`, until the run ends or nobody listens.
+async fn forward_new(run: Option<RunId>, mut source: impl Source, sender: mpsc::UnboundedSender<Event>) {
     loop {
         let (new, is_running) = source.poll().await;
-        for event in pending.drain(..).chain(new) {
-            let is_last = match &event {
-                Event::Snapshot(_) if run_id(&event) == run => continue,
-                // Another run has begun.
-                Event::Snapshot(_) => return,
-                Event::Progress { progress, .. } => matches!(progress, Progress::Ended { .. }),
-            };
-            let sent = sender.send(event);
-            if sent.is_err() || is_last {
-                return;
-            }
-        }
-
-        if !is_running || sender.is_closed() {
+        if !forward(&run, new, &sender) || !is_running || sender.is_closed() {
             return;
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Sends the changes among `events`. Returns `false` if no more are to come.
+fn forward(
+    run: &Option<RunId>,
+    events: impl IntoIterator<Item = Event>,
+    sender: &mpsc::UnboundedSender<Event>,
+) -> bool {
+    for event in events {
+        let is_last = match &event {
+            Event::Snapshot(_) if run_id(&event) == *run => continue,
+            // Another run has begun.
+            Event::Snapshot(_) => return false,
+            Event::Progress { progress, .. } => matches!(progress, Progress::Ended { .. }),
+        };
+        if sender.send(event).is_err() || is_last {
+            return false;
+        }
+    }
+    true
 }
 
 fn run_id(event: &Event) -> Option<RunId> {

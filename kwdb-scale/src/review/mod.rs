@@ -5,6 +5,7 @@ mod configuration;
 mod first;
 mod forecast;
 mod inputs;
+mod recheck;
 mod request;
 mod shared_rows;
 pub(crate) mod validate;
@@ -21,6 +22,7 @@ use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::plan::{Plan, Refusal, plan_assessed};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::request::change::Change;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
@@ -28,6 +30,7 @@ use crate::error::Error;
 use crate::history::Past;
 use crate::review::validate::{must_be_acceptable, validate_plan};
 
+pub use recheck::Recheck;
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
 pub(crate) use shared_rows::SharedRows;
@@ -87,6 +90,13 @@ impl Review {
     /// Returns [`Error::Refused`] with all reasons and their cures.
     pub fn into_plan(self) -> Result<Plan, Error> {
         self.plan.ok_or_else(|| Error::Refused(Refusal::with_cures(self.assessment.findings, self.cures)))
+    }
+}
+
+/// Writes [`to_json`](Review::to_json).
+impl Serialize for Review {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
     }
 }
 

@@ -46,6 +46,7 @@ mod short_replicas;
 mod spread;
 mod stalls;
 mod streams;
+mod supervision;
 mod suspend;
 mod switches;
 mod take_over;

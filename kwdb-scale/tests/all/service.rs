@@ -233,7 +233,10 @@ async fn other_instance_sees_a_stalled_operation_as_running_until_its_shutdown()
     let cluster = Cluster::simulated(&world);
     let other_instance = Cluster::simulated(&world);
     let (operation, _) = stall_removal_for_four_minutes_by_killing_n2(&world, &cluster).await;
-    assert_eq!(json!(other_instance.status().await.unwrap()).pointer("/last/why"), Some(&json!("running")));
+    assert_eq!(
+        other_instance.status().await.unwrap().running.map(|running| running.id),
+        Some(operation.id())
+    );
 
     assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Shutdown));
 

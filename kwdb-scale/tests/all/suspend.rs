@@ -483,9 +483,11 @@ async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted()
     let world = six_members();
 
     // The operation pauses just as `unfinished()` asks who holds the lock. That call then finds the lock
-    // free, as it would after a crash, but must still report a pause.
+    // free, as it would after a crash, but must still report a pause. A copy of the world stands for another
+    // machine, which sees no events.
     let lock = Arc::new(PausesWhenRead(start_emptying_n6(&Cluster::simulated(&world)).await));
-    let service = ClusterBuilder::simulated(&world).ports(move |ports| Ports { lock: lock.clone(), ..ports });
+    let service = ClusterBuilder::simulated(&world.fork()).journals(Arc::new(world.journals()));
+    let service = service.ports(move |ports| Ports { lock: lock.clone(), ..ports });
 
     let listed = service.build().await.unwrap().unfinished().await.unwrap().remove(0);
     assert_eq!(listed.why(), Why::Suspended);

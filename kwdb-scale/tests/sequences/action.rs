@@ -67,6 +67,8 @@ pub(crate) enum Feature {
     LapsingLock,
     /// Both operators use one store.
     SharedStore,
+    /// Each start has a key, and is repeated. Operations are resumed by their ids.
+    KeysAndIds,
     TimeSeries,
     /// One replica of a time-series range takes this many seconds to count, so that a sample misses ranges.
     SlowCounts(u64),

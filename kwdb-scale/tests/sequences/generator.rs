@@ -80,6 +80,10 @@ impl Generator {
             features.push(Feature::SlowCopies(age.one_of([5, 20, 45])));
         }
 
+        if Random::new(self.seed.rotate_left(40) ^ 9).one_in(3) {
+            features.push(Feature::KeysAndIds);
+        }
+
         let mut copies = Random::new(self.seed.rotate_left(56) ^ 7);
         features.extend(copies.subset(&[(Feature::ShortCopies, 50), (Feature::UsualStoreIds, 50)]));
         Setup { seed: self.seed, members, features }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use kwdb_scale::core::execute::Stopped;
 use kwdb_scale::{
-    Cluster, Cure, End, Error, ErrorReason, Hook, NodeId, NodeRef, Operation, Past, Plan, Recommission,
+    Cluster, Cure, End, Error, ErrorReason, Hook, Next, NodeId, NodeRef, Operation, Past, Plan, Recommission,
     ResumeOptions, Review, ReviewRequest, Start, StopReason, Unfinished, Why,
 };
 use tokio::sync::Notify;
 
 use crate::Checked;
-use crate::action::{Command, Course, Flag, Goal, Interruption, Moment, Operator};
+use crate::action::{Command, Course, Feature, Flag, Goal, Interruption, Moment, Operator};
 use crate::outcomes::Outcome;
 use crate::probe::Hold;
 use crate::promise::Promise;
@@ -72,9 +72,15 @@ impl Scene {
         };
         let order = if is_uncounted { order.without_counting() } else { order };
 
+        let has_key = self.setup.has(Feature::KeysAndIds);
+        let order = if has_key { order.key(self.world.now().to_string()).cause("a ticket") } else { order };
+
         let before = self.unfinished_states(operator).await;
         let cluster = self.cluster(operator);
-        let end = self.run(&cluster, None, cluster.start(order), course).await?;
+        let end = self.run(operator, None, cluster.start(order.clone()), course).await?;
+        if has_key && end.is_some() {
+            self.repeat_start(operator, order).await?;
+        }
 
         if !end.as_ref().is_some_and(is_refusal) {
             let still_down = self.ids(|node| !node.is_up && gone.contains(&node.id));
@@ -83,6 +89,17 @@ impl Scene {
             return Err("5: a refused plan has changed another operation".to_owned());
         }
         Ok(end)
+    }
+
+    async fn repeat_start(&self, operator: Operator, order: Start) -> Checked {
+        let cluster = self.cluster(operator);
+        let Ok(before) = cluster.journalled().await else { return Ok(()) };
+        match cluster.start(order).await {
+            Ok(again) if before.get(&again.id()).is_none() && !again.ledger().plan.is_empty() => {
+                Err("a key has started a second operation".to_owned())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) async fn tell(
@@ -104,8 +121,12 @@ impl Scene {
         }
 
         let cluster = self.cluster(operator);
+        let is_by_id = self.setup.has(Feature::KeysAndIds);
         let call = async {
             match command {
+                Command::Resume if is_by_id => {
+                    cluster.operation(past.id()).await?.by("a service").resume().await
+                }
                 Command::Resume => cluster.resume(past).await,
                 Command::ResumeGone => {
                     let options = ResumeOptions::default().gone(awaited_machines(operation));
@@ -118,7 +139,7 @@ impl Scene {
                 Command::Pause => cluster.suspend(past).await,
             }
         };
-        self.run(&cluster, Some((past, command)), call, course).await.map(drop)
+        self.run(operator, Some((past, command)), call, course).await.map(drop)
     }
 
     pub(crate) async fn recommission(&self, operator: Operator, nodes: &[NodeId]) {
@@ -174,11 +195,12 @@ impl Scene {
     /// Makes a call that runs an operation, and waits until that has ended or crashed.
     async fn run(
         &mut self,
-        cluster: &Cluster,
+        operator: Operator,
         command: Option<(&Past, Command)>,
         call: impl Future<Output = Result<Operation, Error>>,
         course: Course,
     ) -> Checked<Option<End>> {
+        let cluster = &self.cluster(operator);
         let due = Arc::new(Notify::new());
         self.probe.record().interruption = course.moment().map(|moment| (moment, due.clone()));
         let changes_before = self.probe.record().changes;
@@ -198,6 +220,9 @@ impl Scene {
                 end = self.follow_in_time(cluster, operation, &due, course).await?;
                 self.log_end(end.as_ref());
                 self.check_outlooks(cluster, operation, end.as_ref()).await;
+                if end.is_some() {
+                    Box::pin(self.compare_next_after_restart(operator, operation)).await?;
+                }
             }
             Some(Err(error)) => self.probe.note(format_args!("  {error}")),
             None => self.crash_during_call(cluster, command).await,
@@ -225,6 +250,30 @@ impl Scene {
         {
             self.probe.check_outlook(&id, &history.outlook(past, None));
         }
+    }
+
+    async fn compare_next_after_restart(&self, operator: Operator, operation: &Operation) -> Checked {
+        let Err(stopped) = operation.wait().await else { return Ok(()) };
+
+        // The store or the cluster may be down, and the journal may lack the stop.
+        let Ok(found) = self.restarted(operator).await.operation(&operation.id()).await else {
+            return Ok(());
+        };
+        if found.ledger().ended.as_ref() != Some(stopped.end()) || found.snapshot().end.is_none() {
+            return Ok(());
+        }
+
+        let after_restart = found.wait().await.unwrap_err().next();
+        self.probe.note(format_args!("  next: {after_restart:?}"));
+        if after_restart != stopped.next() {
+            return Err(format!("next() was {:?}, and is {after_restart:?} after a restart", stopped.next()));
+        }
+        let would_count = found.ledger().cancel.is_none() && !found.ledger().is_suspending();
+        if would_count && !found.ledger().crashes.is_empty() && matches!(after_restart, Next::ResumeAfter(_))
+        {
+            return Err("next() resumes an operation whose count has crashed a member".to_owned());
+        }
+        Ok(())
     }
 
     /// Tells the probe which undo or pause restricts the operation that has begun to run.

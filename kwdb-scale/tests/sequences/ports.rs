@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 use jiff::Timestamp;
-use kwdb_scale::core::execute::{JournalRecord, Ports};
+use kwdb_scale::core::execute::{JournalRecord, Ports, Record};
 use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::core::ports::{
     ClearData, DecommissionControl, DecommissionStatus, Enqueued, FactSource, Gateway, HostFacts, Journal,
@@ -361,7 +361,11 @@ impl Journal for WatchedJournal {
             return Err(PortError::new(PortErrorKind::Unreachable, "the journal does not answer"));
         }
 
+        // A crash in a record without effect is like one in the next, so those do not shift the listed moments.
+        let has_no_effect =
+            matches!(record.record, Record::Estimated { .. } | Record::AskedBy { .. } | Record::Cause { .. });
         let crash = match &mut self.probe.record().interruption {
+            _ if has_no_effect => None,
             Some((Moment::InRecord { after: 0, is_stored }, due)) => Some((*is_stored, due.clone())),
             Some((Moment::InRecord { after, .. }, _)) => {
                 *after -= 1;

@@ -132,6 +132,17 @@ impl Scene {
         watched_builder(&self.probe, store, Operator::Alice)
     }
 
+    /// Returns an operator's handle after a restart. It reads a copy of the cluster, and so takes no time from the scene.
+    pub(crate) async fn restarted(&self, operator: Operator) -> Cluster {
+        let builder = ClusterBuilder::simulated(&self.world.fork());
+        let builder = if self.setup.has(Feature::SharedStore) {
+            builder.store(self.stores[operator as usize].clone())
+        } else {
+            builder.journals(watched_journals(&self.probe, operator))
+        };
+        builder.build().await.unwrap()
+    }
+
     pub(crate) async fn unfinished(&self, operator: Operator) -> Vec<Unfinished> {
         // The list is for one cluster, so it needs a member that answers.
         self.probe.await_reachable_cluster();

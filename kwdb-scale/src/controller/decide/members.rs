@@ -1,5 +1,7 @@
 //! Decides on the next addition or removal.
 
+use std::collections::BTreeSet;
+
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::Situation;
@@ -12,21 +14,66 @@ impl Situation<'_> {
     /// Returns what brings the cluster closer to the desired members. That is one decision, except that an
     /// addition which keeps failing is followed by that of the next host.
     pub(super) fn decide_on_members(&self) -> Vec<Decision> {
-        let changes = self.next_changes().unwrap_or_else(|alert| vec![Decision::CallPerson(alert)]);
+        let changes = self.next_changes();
         match self.wait_before_change() {
             Some(wait) if changes.iter().any(Decision::is_change) => vec![Decision::Wait(wait)],
             _ => changes,
         }
     }
 
-    /// Returns the additions, or else the one removal, that lead towards the desired members. The error is an
-    /// alert that forbids them.
-    fn next_changes(&self) -> Result<Vec<Decision>, Alert> {
+    /// Returns the first change of the [course](Self::course), or the reason why there is none.
+    fn next_changes(&self) -> Vec<Decision> {
+        match self.course().into_iter().next() {
+            None => vec![Decision::Nothing],
+            Some(Decision::Add(_)) => self.additions_to_try(),
+            Some(Decision::Remove { node, host }) => vec![self.remove_when_due(node, host)],
+            Some(obstacle) => vec![obstacle],
+        }
+    }
+
+    /// Returns all additions and removals that lead towards the desired members, in order. If they do not reach those,
+    /// the last decision is the wait or the alert that holds the rest back.
+    pub(super) fn course(&self) -> Vec<Decision> {
+        let Difference { missing, unlisted } = self.compare_members();
+        let surplus = match self.removable(unlisted) {
+            Ok(surplus) => surplus,
+            Err(alert) => return vec![Decision::CallPerson(alert)],
+        };
+
+        // Additions come first, so that a swap of hosts never shrinks the cluster, even if the new host is
+        // unfit.
+        let mut course = self.possible_additions(&missing);
+        if course.len() > self.additions_left() {
+            course.truncate(self.additions_left());
+            course.push(Decision::Wait(Wait::Budget));
+            return course;
+        }
+
+        // A call for a person is preferred to a wait.
+        let reasons = missing.iter().filter_map(|host| self.why_not_added(host));
+        if let Some(reason) = reasons.min_by_key(|reason| matches!(reason, Decision::Wait(_))) {
+            course.push(reason);
+            return course;
+        }
+
+        // A node stays if a person has paused, stopped or undone its removal.
+        let mut first_hold = None;
+        for (node, host) in surplus {
+            match self.hold_on(Task::Remove(node)) {
+                Some(hold) => first_hold = first_hold.or(Some(hold)),
+                None => course.push(Decision::Remove { node, host }),
+            }
+        }
+        course.extend(first_hold.map(Decision::CallPerson));
+        course
+    }
+
+    /// Returns the `unlisted` nodes with their hosts. The error is an alert that forbids any change.
+    fn removable(&self, unlisted: BTreeSet<NodeId>) -> Result<Vec<(NodeId, HostName)>, Alert> {
         if let Some(damage) = self.damage() {
             return Err(damage);
         }
 
-        let Difference { missing, unlisted } = self.compare_members();
         let mut surplus = Vec::new();
         for node in unlisted {
             let host = self.observation.nodes.get(&node).and_then(|node| self.hosts.host_of(node));
@@ -38,44 +85,18 @@ impl Situation<'_> {
             let hosts = surplus.into_iter().map(|(_, host)| host).collect();
             return Err(Alert::TooManyRemovals { hosts, allowed });
         }
-
-        // Additions come first, so that a swap of hosts never shrinks the cluster, even if the new host is
-        // unfit.
-        if !missing.is_empty() {
-            return Ok(self.additions(&missing));
-        }
-
-        // Remove the first node whose removal no person has paused, stopped or undone. If all are held like
-        // that, the first hold is the alert.
-        let mut first_hold = None;
-        for (node, host) in surplus {
-            let Some(hold) = self.hold_on(Task::Remove(node)) else {
-                return Ok(vec![self.remove_when_due(node, host)]);
-            };
-            first_hold.get_or_insert(hold);
-        }
-        match first_hold {
-            Some(hold) => Err(hold),
-            None => Ok(vec![Decision::Nothing]),
-        }
+        Ok(surplus)
     }
 
-    /// Returns the additions to try for the `missing` hosts, or the one reason why none is possible.
-    fn additions(&self, missing: &[HostName]) -> Vec<Decision> {
-        let usable =
-            Vec::from_iter(missing.iter().filter(|host| self.why_not_added(host).is_none()).cloned());
-        if usable.is_empty() {
-            let reasons = missing.iter().filter_map(|host| self.why_not_added(host));
-            // A call for a person is preferred to a wait.
-            return Vec::from_iter(reasons.min_by_key(|reason| matches!(reason, Decision::Wait(_))));
-        }
-        if self.additions_left() == 0 {
-            return vec![Decision::Wait(Wait::Budget)];
-        }
+    fn possible_additions(&self, missing: &[HostName]) -> Vec<Decision> {
+        let usable = missing.iter().filter(|host| self.why_not_added(host).is_none());
+        usable.cloned().map(Decision::Add).collect()
+    }
 
-        // Usually only the first host is tried. If adding n5 has failed so that it raised an alert, n6 is
-        // tried too, and so on.
-        let mut additions = Vec::from_iter(usable.into_iter().map(Decision::Add));
+    /// Usually only the first host is tried. If adding n5 has failed so that it raised an alert, n6 is tried too, and
+    /// so on.
+    fn additions_to_try(&self) -> Vec<Decision> {
+        let mut additions = self.possible_additions(&self.compare_members().missing);
         let keeps_failing = |addition: &&Decision| {
             self.memory.failure_of(Some(addition)).is_some_and(|failure| failure.alert().is_some())
         };

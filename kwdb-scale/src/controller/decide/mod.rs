@@ -54,6 +54,8 @@ pub(super) struct Situation<'a> {
 
 pub(super) struct Conclusion {
     pub(super) decision: Decision,
+    /// The additions and removals that lead to the desired members, and last whatever holds the rest back.
+    pub(super) course: Vec<Decision>,
     /// Every cause that needs a person now.
     pub(super) alerts: Vec<Alert>,
     /// The one of them that concerns the list of members.
@@ -88,6 +90,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Conclusion {
     Conclusion {
         is_repair_due: possible.iter().any(Decision::is_repair),
         decision: if needs.is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) },
+        course: situation.course(),
         alerts: situation.alerts(&needs),
         members_alert: situation.members_alert(&needs),
         still_failing: situation.still_failing(&needs),
@@ -121,6 +124,7 @@ pub(super) fn decide_in_part(situation: &Situation<'_>) -> Conclusion {
     };
     Conclusion {
         decision,
+        course: Vec::new(),
         alerts,
         members_alert: memory.members_alert.clone(),
         still_failing: memory.failures.iter().filter_map(|failure| failure.action.clone()).collect(),

@@ -241,8 +241,6 @@ async fn addition_is_refused_for_missing_rows_even_if_the_service_asks_to_ignore
     create_time_series_table(&scene.world);
     scene.world.cluster().lose_rows(NodeId(2));
 
-    // The test's service sets `ShortReplicas::Ignore` for every change. The addition of n7 is refused all the
-    // same.
     scene.list_as_member("n7");
     let error = scene.run_until_a_round_fails().await;
 

@@ -41,7 +41,6 @@ async fn controller_never_deletes_old_data_to_add_a_host() {
     scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
 
-    // The test's service sets `OldData::Delete` for every change. The addition of n4 fails all the same.
     scene.list_as_member("n4");
     scene.run_for(HOUR).await;
     assert_eq!(scene.alert_log(), "raised `failing`");

@@ -4,6 +4,7 @@ mod down;
 mod fence;
 mod idle;
 mod members;
+mod preview;
 mod reboots;
 mod repairs;
 mod rows;
@@ -12,6 +13,7 @@ mod spares;
 mod unfinished;
 mod withdrawal;
 
+use std::convert::identity;
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -22,9 +24,7 @@ use kwdb_scale::controller::{
 use kwdb_scale::core::ports::Ports;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, MemStore, SimHost, World};
-use kwdb_scale::{
-    Cluster, ClusterBuilder, HookNode, HookResult, Hooks, HostName, OldData, ShortReplicas, async_trait,
-};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, HookNode, HookResult, Hooks, HostName, Page, async_trait};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_hours(1);
@@ -47,6 +47,8 @@ enum Part {
 
 #[derive(Default)]
 struct State {
+    more_options: Option<fn(Change) -> Change>,
+    pages: Vec<Page>,
     members: Vec<&'static str>,
     spares: Vec<&'static str>,
     maintenance: Vec<&'static str>,
@@ -92,9 +94,12 @@ impl Platform for Site {
             .spares(state.spares.clone())
             .maintenance(state.maintenance.clone())
             .released(&state.released);
-        Ok(desired.options(|change| {
-            change.await_balance(false).old_data(OldData::Delete).short_replicas(ShortReplicas::Ignore)
-        }))
+        let desired = desired.cause("the inventory");
+        Ok(desired.options(|change| state.more_options.unwrap_or(identity)(change.await_balance(false))))
+    }
+
+    fn page(&self, page: &Page) {
+        self.state().pages.push(page.clone());
     }
 
     fn report(&self, report: &Report) {

@@ -1,6 +1,11 @@
 //! Short replicas that stop an operation, and members that a count crashes.
 
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use kwdb_scale::core::ports::{Journals as _, MockJournals, Ports};
 use kwdb_scale::{Change, NodeId};
+use kwdb_scale::{Cluster, ClusterBuilder};
 
 use super::*;
 use crate::short_replicas::{
@@ -23,6 +28,24 @@ impl Scene {
     }
 }
 
+const EARLIER: &str = "earlier";
+
+/// Returns a handle that files the operations of `EARLIER` under the name of a controller, which no start accepts.
+async fn earlier_controller(scene: &Scene) -> Cluster {
+    let store = scene.store.clone();
+    let mut journals = MockJournals::new();
+    journals.expect_list().returning(|| Ok(Vec::new()));
+    journals.expect_recent().returning(|_| Ok(Vec::new()));
+    journals.expect_open().returning(move |id| {
+        store.open(&id.replace(EARLIER, "controller%3Aearlier")).now_or_never().unwrap()
+    });
+
+    let lock = Arc::new(scene.store.clone());
+    let builder =
+        ClusterBuilder::simulated(&scene.world).journals(Arc::new(journals)).hooks(scene.site.clone());
+    builder.ports(move |ports| Ports { lock: lock.clone(), ..ports }).build().await.unwrap()
+}
+
 /// An earlier instance has crashed between the joins of n5 and n6, and n2 has lost its rows since.
 async fn scene_with_interrupted_addition() -> Scene {
     let scene = scene_with_time_series().await;
@@ -32,7 +55,7 @@ async fn scene_with_interrupted_addition() -> Scene {
     }
 
     let plan = scene.cluster.plan(Change::add(["n5", "n6"]).await_balance(false)).await.unwrap();
-    crash_once_a_node_has_joined(&scene.world, &scene.cluster, plan.by("controller:earlier")).await;
+    crash_once_a_node_has_joined(&scene.world, &earlier_controller(&scene).await, plan.by(EARLIER)).await;
     scene.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
     scene.world.cluster().lose_rows(NodeId(2));
     scene
@@ -211,7 +234,8 @@ async fn crash_in_an_operation_outlasts_a_restart_of_the_controller() {
         .when(|model| model.membership_status(NodeId(5)).is_some(), |model| model.tear_files(NodeId(2)));
     scene.list_as_member("n7");
     let plan = scene.cluster.plan(Change::add(["n7"]).await_balance(false)).await.unwrap();
-    let stopped = scene.cluster.start(plan.by("controller:earlier")).await.unwrap().wait().await.unwrap_err();
+    let stopped =
+        earlier_controller(&scene).await.start(plan.by(EARLIER)).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::CountCrashed), "{stopped}");
 
     scene.world.restart("n2");

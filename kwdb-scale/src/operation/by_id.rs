@@ -1,0 +1,171 @@
+//! Controls an operation by its id, wherever it runs.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use tokio::time::{sleep, timeout};
+
+use super::handle::Operation;
+use super::pause_request::cannot_pause;
+use super::resume::ResumeOptions;
+use super::start::must_not_pose_as_controller;
+use crate::cluster::Cluster;
+use crate::error::{Error, ErrorReason};
+use crate::history::{Past, State};
+
+/// A run reports its end a moment before it releases the lock.
+const UNLOCK_DEADLINE: Duration = Duration::from_secs(10);
+const UNLOCK_POLL: Duration = Duration::from_millis(20);
+
+/// # Controlling an operation by its id
+impl Cluster {
+    /// Returns the handle of an operation, which may run in any process, rest, or have ended. Another machine can be
+    /// reached only through a shared [store](crate::ClusterBuilder::store).
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster, id: &str) -> Result<(), kwdb_scale::Error> {
+    /// cluster.operation(id).await?.by("console:ada").pause().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails with [`ErrorReason::NoSuchOperation`] if no journal has this id, and with [`Error::OtherCluster`] if it
+    /// belongs to another cluster.
+    pub async fn operation(&self, id: &str) -> Result<Operation, Error> {
+        self.find_and_attach(id).await
+    }
+
+    fn find_and_attach<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Operation, Error>> {
+        Box::pin(async move {
+            if let Some(operation) = self.running_here().filter(|operation| operation.id() == id) {
+                return Ok(operation);
+            }
+
+            self.identify_store().await;
+            let past = self.must_read_operation(id).await?;
+            self.must_be_of_this_cluster(&past).await?;
+            self.attach(past).await
+        })
+    }
+
+    async fn must_read_operation(&self, id: &str) -> Result<Past, Error> {
+        const LONGEST_ID: usize = 249;
+
+        let is_possible = (1..=LONGEST_ID).contains(&id.len()) && !id.contains(['/', '\0']);
+        let past = if is_possible { self.read_operation(id).await? } else { None };
+        past.ok_or_else(|| {
+            let error =
+                PortError::new(PortErrorKind::NotFound, "no journal has this id; look it up in the history");
+            let id = id.get(..id.floor_char_boundary(LONGEST_ID)).unwrap_or_default();
+            Error::because(ErrorReason::NoSuchOperation, format!("operation '{}'", id.escape_debug()), error)
+        })
+    }
+
+    async fn await_unlock(&self, plan: &Plan) {
+        let unlocked = async {
+            while self.is_locked_for(plan).await {
+                sleep(UNLOCK_POLL).await;
+            }
+        };
+        let _ = timeout(UNLOCK_DEADLINE, unlocked).await;
+    }
+}
+
+/// These methods act on the operation as it is now, also if the run of this handle has ended.
+impl Operation {
+    /// Reads its journal, which has its [state](Past::state), and who has asked for what.
+    ///
+    /// # Errors
+    /// Fails if the journal cannot be read. An empty plan has none.
+    pub async fn past(&self) -> Result<Past, Error> {
+        // A start without a key returns before its task has written the first record.
+        let id = self.id();
+        let mut events = self.shared().subscribe_from_now();
+        loop {
+            match self.cluster().must_read_operation(&id).await {
+                Err(error)
+                    if error.reason() == Some(ErrorReason::NoSuchOperation) && self.shared().is_running() =>
+                {
+                    events.next().await;
+                }
+                read => return read,
+            }
+        }
+    }
+
+    /// Pauses the operation, and waits until no more data moves. This is `kwscale pause`, and
+    /// [`suspend`](Self::suspend) says what it does. It succeeds at once if the operation is paused already.
+    ///
+    /// If the future is dropped, a request that was made stands.
+    ///
+    /// # Errors
+    /// Returns [`Error::Ended`] if the operation has ended first. Fails with [`ErrorReason::CannotPause`] if it is a
+    /// repair whose data is not yet safe, is being undone, or has stopped for another reason on the way.
+    pub async fn pause(&self) -> Result<(), Error> {
+        let past = self.try_to_pause().await?;
+        match past.state() {
+            State::Paused => Ok(()),
+            _ if past.why().is_none() => Err(Error::Ended(format!("the operation has ended: {past}"))),
+            _ => Err(cannot_pause(past.to_string())),
+        }
+    }
+
+    /// Returns the operation as it is once no run goes on.
+    pub(super) fn try_to_pause(&self) -> BoxFuture<'_, Result<Past, Error>> {
+        Box::pin(async move {
+            let cluster = self.cluster();
+            let by = self.requester();
+            must_not_pose_as_controller(Some(&by))?;
+
+            let past = self.past().await?;
+            let run = match past.state() {
+                State::Running => {
+                    cluster.ask_to_suspend(&past, &by).await?;
+                    cluster.attach(self.past().await?).await?
+                }
+                State::Interrupted | State::LeftMoving | State::Stopped(_) => {
+                    cluster.suspend_with(&past, ResumeOptions::default().by(by)).await?
+                }
+                _ => return Ok(past),
+            };
+
+            run.await_end().await;
+            cluster.await_unlock(&past.ledger().plan).await;
+            self.past().await
+        })
+    }
+
+    /// Resumes the operation in this process, and returns the handle of that run. This ends a pause. If it runs
+    /// already, returns the handle of the current run.
+    ///
+    /// # Errors
+    /// See [`Cluster::resume`].
+    pub async fn resume(&self) -> Result<Self, Error> {
+        self.resume_with(ResumeOptions::default()).await
+    }
+
+    /// Like [`resume`](Self::resume), with options. They have no effect on a run that has begun.
+    ///
+    /// # Errors
+    /// See [`Cluster::resume`].
+    pub async fn resume_with(&self, mut options: ResumeOptions) -> Result<Self, Error> {
+        let by = options.by.get_or_insert_with(|| self.requester()).clone();
+        let past = self.past().await?;
+        let run = match past.state() {
+            State::Running => self.cluster().attach(past).await?,
+            _ => self.cluster().resume_with(&past, options).await?,
+        };
+        Ok(run.by(by))
+    }
+
+    /// Begins a run that undoes the operation, after it has paused a run that goes on.
+    pub(super) async fn start_undo(&self) -> Result<Self, Error> {
+        let mut past = self.past().await?;
+        if past.state() == State::Running {
+            past = self.try_to_pause().await?;
+        }
+        self.cluster().undo_with(&past, ResumeOptions::default().by(self.requester())).await
+    }
+}
