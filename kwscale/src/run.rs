@@ -101,6 +101,9 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Observe { output } => commands::observe::observe(ui, global, output.as_deref()).await,
         Command::Hosts { hosts } => commands::hosts::hosts(ui, global, &cli::names_in(hosts)).await,
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,
+        Command::Plan { options, change } if options.apply => {
+            commands::apply::plan_and_apply(ui, global, options, change).await
+        }
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,
         Command::Show { plan } => commands::plan::show(ui, plan),
         Command::OkToStop { nodes, wait, streams, accept, .. } => {

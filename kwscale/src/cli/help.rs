@@ -55,7 +55,8 @@ const EXAMPLES: &[&str] = &[
 pub(super) fn command() -> Command {
     let command =
         Cli::command().mut_subcommand("plan", hide_ineffective_options).mut_subcommand("check", |check| {
-            hide_ineffective_options(check.mut_arg("output", |output| output.hide(true)))
+            let hide = |check: Command, name| check.mut_arg(name, |option| option.hide(true));
+            hide_ineffective_options(["output", "apply", "yes"].into_iter().fold(check, hide))
         });
 
     command.mut_subcommands(|command| {

@@ -13,7 +13,7 @@ pub(crate) enum EventsArg {
 }
 
 /// How an operation runs and is shown.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct RunArgs {
     /// Print each event instead of progress and the result. The last event has the exit code.
     #[arg(long, value_enum, value_name = "FORM")]

@@ -26,6 +26,12 @@ pub(crate) struct RequestOptions {
     /// Write the plan to this file, for apply.
     #[arg(short, long, global = true, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
+    /// Show the plan, ask, and apply it.
+    #[arg(long, global = true)]
+    pub(crate) apply: bool,
+    /// With --apply: do not ask.
+    #[arg(long, global = true, hide_short_help = true)]
+    pub(crate) yes: bool,
     /// Wait this long (30s, 10m, 1h) for temporary refusals to clear.
     #[arg(long, global = true, value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
     pub(crate) wait_healthy: Option<SignedDuration>,
@@ -106,6 +112,7 @@ pub(crate) struct RequestOptions {
     /// To ignore it is the same as --accept streams.
     #[arg(
         long,
+        hide_short_help = true,
         global = true,
         value_enum,
         value_name = "HOW",
@@ -316,6 +323,14 @@ impl RequestOptions {
     /// Rejects options that have no effect on `change`, because the user expects something that would not
     /// happen.
     pub(crate) fn reject_ineffective(&self, change: &ChangeCommand) -> Result<(), Failure> {
+        if self.yes && !self.apply {
+            return Err(Failure::usage("--yes has no effect without --apply: add that, or leave it out"));
+        }
+        if self.apply && self.wipe_old_data.is_some() {
+            return Err(Failure::usage(
+                "--apply cannot give the consent to clear old data: write the plan with -o, and use apply --consent",
+            ));
+        }
         if self.skip_row_count && !may_be_repair(&self.change(change)) {
             return Err(Failure::usage(SKIPS_ONLY_IN_REPAIR));
         }

@@ -2,17 +2,17 @@
 
 use std::ffi::OsString;
 
-use kwdb_scale::{Cluster, End, Error, Plan, Review, WarningKind};
+use kwdb_scale::{Cluster, Error, Past, Plan, Recheck, State, WarningKind};
 
 use super::detach::{detach, leave_terminal};
 use super::plan::{
-    commands_after_refusal, confirm_plan, describe_displaced_operations, read_plan, review_without_rows,
-    show_plan_summary,
+    Shown, commands_after_refusal, confirm_plan, describe_displaced_operations, plan_into_file, read_plan,
+    review_without_rows, show_plan_summary,
 };
 use super::running::{must_be_idle, open_with_journals, run_and_report};
 use super::tidy::tidy_after_success;
 use super::until;
-use crate::cli::{ApplyArgs, Global, SKIPS_ONLY_IN_REPAIR};
+use crate::cli::{ApplyArgs, ChangeCommand, Global, RequestOptions, RunArgs, SKIPS_ONLY_IN_REPAIR};
 use crate::failure::{Exit, Failure};
 use crate::open::prepare_journal_dir;
 use crate::screen::gone_machines::{describe_gone_machines, warn_never_start_again};
@@ -28,7 +28,40 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         leave_terminal();
     }
 
-    let plan = read_plan(&args.plan)?;
+    carry_out(ui, global, read_plan(&args.plan)?, args, Shown::NotYet).await
+}
+
+/// Runs `kwscale plan --apply`.
+pub(crate) async fn plan_and_apply(
+    ui: &Ui,
+    global: &Global,
+    options: &RequestOptions,
+    change: &ChangeCommand,
+) -> Result<Exit, Failure> {
+    let Some(plan) = plan_into_file(ui, global, options, change).await? else { return Ok(Exit::Refused) };
+    if plan.is_empty() && !ui.json() {
+        return Ok(Exit::Done);
+    }
+
+    let args = ApplyArgs {
+        plan: options.output.clone().unwrap_or_default(),
+        yes: options.yes,
+        consent: None,
+        skip_row_count: options.skip_row_count && plan.request.operation.is_repair(),
+        journal: None,
+        run: RunArgs::default(),
+    };
+    let shown = if ui.json() { Shown::NotYet } else { Shown::Already };
+    carry_out(ui, global, plan, &args, shown).await
+}
+
+async fn carry_out(
+    ui: &Ui,
+    global: &Global,
+    plan: Plan,
+    args: &ApplyArgs,
+    shown: Shown,
+) -> Result<Exit, Failure> {
     if plan.consent().is_none() && args.consent.is_some() {
         return Err(Failure::usage(format!(
             "--consent has no effect on plan {}, which clears no old data: leave it out",
@@ -75,7 +108,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         must_not_be_done(&cluster, &survey, &plan).await?;
     }
     warn_of_unfinished(ui, &cluster, &survey, &plan).await;
-    if !args.yes && !confirm_plan(ui, &cluster, &plan, &args.plan).await? {
+    if !args.yes && !confirm_plan(ui, &cluster, &plan, &args.plan, shown).await? {
         return Err(Failure::other("not confirmed: nothing was done"));
     }
 
@@ -109,14 +142,13 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
 
 /// Fails if the plan was carried out already. The user would otherwise confirm it, only to see it refused.
 async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -> Result<(), Failure> {
-    let mut runs = survey.history.operations().filter(|past| past.ledger().plan.id == plan.id);
-    let Some(done) = runs.find(|past| matches!(past.ledger().ended, Some(End::Done(_)))) else {
+    let is_its_run = |past: &Past| past.ledger().plan.id == plan.id && past.state() == State::Done;
+    if !survey.history.operations().any(is_its_run) {
         return Ok(());
-    };
+    }
 
-    // The plan is valid again if planning now gives the same result, for example after a recommission.
-    let review = cluster.review(review_without_rows(plan)).await;
-    if review.and_then(Review::into_plan).is_ok_and(|now| now.fingerprint == plan.fingerprint) {
+    let Ok(Recheck::AlreadyRun(done)) = cluster.recheck(plan).await else { return Ok(()) };
+    if done.state() != State::Done {
         return Ok(());
     }
     let at = clock(done.last_record());

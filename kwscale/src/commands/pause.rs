@@ -1,9 +1,8 @@
 //! `pause`: stops an operation so that no more data moves.
 
 use std::path::Path;
-use std::time::Duration;
 
-use kwdb_scale::{Cluster, End, Past, StopReason, Why};
+use kwdb_scale::{End, Event, Events, Operation, Past, Progress, State, StopReason, Why};
 
 use super::running;
 use crate::cli::{Global, PauseArgs};
@@ -12,8 +11,6 @@ use crate::open::{directory_of, open_with, operation_of, prepare_journal_dir};
 use crate::screen::operations::Overview;
 use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
-
-const POLL: Duration = Duration::from_millis(200);
 
 /// A successful pause exits with 0.
 pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
@@ -25,7 +22,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
 
     let past = find_operation_to_pause(&overview.survey, args.journal.as_deref())?.clone();
     let plan = &past.ledger().plan;
-    kwdb_scale::Operation::may_suspend(plan)?;
+    Operation::may_suspend(plan)?;
 
     // In some plans, data moves even during a pause. For example, ranges that have dropped replicas copy them
     // back once the marks are cleared.
@@ -40,9 +37,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
 
     // A running operation is paused by its own process. Any other is taken up here, only to pause it.
     if past.why() == Some(Why::Running) {
-        cluster.suspend_running(&past).await?;
-        ui.say(format_args!("pausing the {}", past.goal()));
-        wait_until_idle(ui, &cluster).await?;
+        pause_running(ui, &cluster.operation(past.id()).await?).await?;
     } else {
         prepare_journal_dir(&cluster, global, journal)?;
         let operation = cluster.suspend(&past).await?;
@@ -91,23 +86,32 @@ fn may_have_marked_nodes(survey: &Survey<'_>, past: &Past) -> bool {
         || past.why() == Some(Why::Running)
 }
 
-/// Waits until no operation runs. Prints what it waits for, unless only the numbers have changed.
-async fn wait_until_idle(ui: &Ui, cluster: &Cluster) -> Result<(), Failure> {
-    let mut last_wording = None;
+async fn pause_running(ui: &Ui, operation: &Operation) -> Result<(), Failure> {
+    ui.say(format_args!("pausing the {}", operation.snapshot().goal));
+    let paused = tokio::select! {
+        paused = operation.pause() => paused,
+        never = show_waits(ui, operation.events()) => never,
+    };
 
-    // This loop needs no timeout, because every wait of the operation has a deadline.
-    while let Some(running) = cluster.progress().await? {
-        // `wait_reason` is set while data moves as expected. Only the other waits are printed.
-        if let Some(text) = running.waiting_for
-            && running.wait_reason.is_none()
-        {
-            let wording = Some(text.replace(|c: char| c.is_ascii_digit(), ""));
-            if wording != last_wording {
-                ui.say(format_args!("  waiting: {text}"));
-                last_wording = wording;
-            }
+    // If it has come to another end, the caller reports that.
+    match paused {
+        Err(error) if matches!(operation.past().await?.state(), State::Running | State::Interrupted) => {
+            Err(error.into())
         }
-        tokio::time::sleep(POLL).await;
+        _ => Ok(()),
     }
-    Ok(())
+}
+
+/// Prints what the operation waits for, unless only the numbers have changed.
+async fn show_waits(ui: &Ui, mut events: Events) -> ! {
+    let mut last_wording = String::new();
+    while let Some(event) = events.next().await {
+        let Event::Progress { progress: Progress::Waiting { waiting_for, .. }, .. } = event else { continue };
+        let wording = waiting_for.replace(|c: char| c.is_ascii_digit(), "");
+        if wording != last_wording {
+            ui.say(format_args!("  waiting: {waiting_for}"));
+            last_wording = wording;
+        }
+    }
+    std::future::pending().await
 }

@@ -47,6 +47,10 @@ pub(crate) async fn check(
         return Err(Failure::usage("check writes no plan: leave -o out, or use plan"));
     }
 
+    if options.apply {
+        return Err(Failure::usage("check changes nothing: leave --apply out, or use plan"));
+    }
+
     let (cluster, review) = open_and_review(ui, global, options, change).await?;
     let flags = typed_flags(options);
     let suggestions = suggest_commands(global, &cluster, &review, flags).await;
@@ -65,17 +69,26 @@ fn typed_flags(options: &RequestOptions) -> TypedFlags<'_> {
     TypedFlags { output: options.output.as_deref(), skips_row_count: options.skip_row_count }
 }
 
-/// Runs `kwscale plan`. If it makes no plan, it leaves no earlier one in the output file.
 pub(crate) async fn plan(
     ui: &Ui,
     global: &Global,
     options: &RequestOptions,
     change: &ChangeCommand,
 ) -> Result<Exit, Failure> {
+    Ok(plan_into_file(ui, global, options, change).await?.map_or(Exit::Refused, |_| Exit::Done))
+}
+
+/// If this makes no plan, it leaves no earlier one in the output file.
+pub(super) async fn plan_into_file(
+    ui: &Ui,
+    global: &Global,
+    options: &RequestOptions,
+    change: &ChangeCommand,
+) -> Result<Option<Plan>, Failure> {
     let planned = make_plan(ui, global, options, change).await;
 
     if let Some(file) = &options.output
-        && !matches!(planned, Ok(Exit::Done))
+        && !matches!(planned, Ok(Some(_)))
         // Reading a pipe could block for ever.
         && file.is_file()
         && read_plan(file).is_ok()
@@ -84,15 +97,17 @@ pub(crate) async fn plan(
         std::fs::remove_file(file).map_err(|e| Failure::unwritable(file, &e))?;
         ui.say(format_args!("{} held an earlier plan, and was removed", file.display()));
     }
+
     planned
 }
 
+/// Shows the plan and saves it, or shows the refusal and returns `None`.
 async fn make_plan(
     ui: &Ui,
     global: &Global,
     options: &RequestOptions,
     change: &ChangeCommand,
-) -> Result<Exit, Failure> {
+) -> Result<Option<Plan>, Failure> {
     if let Some(file) = &options.output {
         must_be_new_output(file, &global.cluster)?;
     }
@@ -101,7 +116,7 @@ async fn make_plan(
     let Some(plan) = &review.plan else {
         let suggestions = suggest_commands(global, &cluster, &review, typed_flags(options)).await;
         print_findings(ui, &review, &suggestions)?;
-        return Ok(Exit::Refused);
+        return Ok(None);
     };
 
     let json = plan.to_json().map_err(|e| Failure::other(e.to_string()))?;
@@ -109,9 +124,7 @@ async fn make_plan(
         write_atomically(file, &json)?;
     }
 
-    if ui.json() {
-        ui.print(json);
-    } else {
+    if !ui.json() {
         let mut forecast = Vec::new();
         if let Some(cost) = &review.forecast {
             forecast.extend(forecast_lines(cost));
@@ -122,14 +135,19 @@ async fn make_plan(
         let reserved_lines = if options.output.is_some() { 4 } else { 2 };
         let shown = Plan { findings: with_options(&review.assessment.findings), ..plan.clone() };
         print_plan(ui, &shown, &cluster_name(Some(cluster.label())), &forecast, reserved_lines);
+    } else if !options.apply {
+        ui.print(json);
     }
 
+    if options.apply {
+        return Ok(review.plan);
+    }
     if let Some(file) = &options.output {
         say_how_to_apply(ui, global, options, &cluster, &review.observation, plan, file).await;
     } else if !plan.is_empty() && !ui.json() {
-        ui.say("nothing was saved: add -o plan.json to apply this plan");
+        ui.say("nothing was saved: add --apply to carry this plan out, or -o plan.json to keep it");
     }
-    Ok(Exit::Done)
+    Ok(review.plan)
 }
 
 /// Says that a plan was written to `file`, and gives the `apply` command if the plan can begin.
@@ -245,20 +263,32 @@ pub(super) fn review_without_rows(plan: &Plan) -> ReviewRequest<'static> {
     ReviewRequest::new(change_of(plan)).without_counting()
 }
 
+/// Says whether the user has the plan on the screen.
+#[derive(Clone, Copy)]
+pub(super) enum Shown {
+    Already,
+    NotYet,
+}
+
 /// Shows the plan with a current forecast, and asks for confirmation.
-pub(crate) async fn confirm_plan(
+pub(super) async fn confirm_plan(
     ui: &Ui,
     cluster: &Cluster,
     plan: &Plan,
     file: &Path,
+    shown: Shown,
 ) -> Result<bool, Failure> {
+    let cluster_name = cluster_name(Some(cluster.label()));
+    if let Shown::Already = shown {
+        return ui.confirm(&screen::question_for(plan, &cluster_name));
+    }
+
     let mut forecast = Vec::new();
     // Ignore a failed review: the checks at the start of the operation will fail too, and report why.
     if let Ok(review) = cluster.review(review_without_rows(plan)).await {
         forecast.extend(review.forecast.iter().flat_map(forecast_lines));
     }
 
-    let cluster_name = cluster_name(Some(cluster.label()));
     let (text, question) =
         screen::question(plan, file, &cluster_name, &forecast, ui.verbose, ui.stderr_size());
     ui.say(text.trim_end());
@@ -344,12 +374,14 @@ fn install_model_parsed_as_host(review: &Review) -> Option<&HostName> {
 }
 
 pub(super) fn report_waiting(ui: &Ui) -> impl FnMut(&[Finding]) + Send {
+    // The first refusal usually explains the others, and those that last are shown in full at the end.
     let mut said = String::new();
     move |refusals| {
-        let reason = refusals.iter().map(|f| f.message.as_str()).collect::<Vec<_>>().join("; ");
-        if said != reason {
-            ui.say(format_args!("waiting: {reason}"));
-            said = reason;
+        let Some(first) = refusals.first() else { return };
+        let wording = first.message.replace(|c: char| c.is_ascii_digit(), "");
+        if said != wording {
+            ui.say(format_args!("waiting: {}", first.message));
+            said = wording;
         }
     }
 }

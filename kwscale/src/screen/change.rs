@@ -43,6 +43,13 @@ pub(crate) fn plan(
     text
 }
 
+pub(crate) fn question_for(plan: &Plan, cluster: &str) -> String {
+    let purpose = plan.purpose(cluster);
+    let mut letters = purpose.chars();
+    let first = letters.next().map(|c| c.to_uppercase().to_string()).unwrap_or_default();
+    format!("{first}{}?", letters.as_str())
+}
+
 /// Returns the summary to show before the confirmation, and the question. `file` is the plan's file.
 pub(crate) fn question(
     plan: &Plan,
@@ -52,11 +59,7 @@ pub(crate) fn question(
     verbose: bool,
     size: Option<Size>,
 ) -> (String, String) {
-    let purpose = plan.purpose(cluster);
-    let mut letters = purpose.chars();
-    let first = letters.next().map(|c| c.to_uppercase().to_string()).unwrap_or_default();
-    let question = format!("{first}{}?", letters.as_str());
-
+    let question = question_for(plan, cluster);
     let question_lines =
         size.map_or(1, |size| wrap(&format!("{question} [y/N] "), size.columns).lines().count());
     // Reserve one more line, so that the user's command stays on the screen.

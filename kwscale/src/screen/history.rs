@@ -1,7 +1,8 @@
 //! Renders operations: the table of `kwscale history`, and the result and the steps of one.
 
 use kwdb_scale::{
-    End, History, Past, PastStep, Resumption, Snapshot, StopReason, Warning, WarningKind, Why, in_words,
+    Asked, End, History, Intervention, Past, PastStep, Snapshot, StopReason, Warning, WarningKind, Why,
+    in_words,
 };
 
 use super::outcome::stop_causes;
@@ -23,7 +24,7 @@ pub(crate) fn operations_table(history: &History, page: Option<Size>) -> String 
             (count - index).to_string(),
             clock(past.began()),
             in_words(past.duration()),
-            last_user(past).unwrap_or("?").to_owned(),
+            past.by().unwrap_or("?").to_owned(),
             past.goal(),
             state_label(past).to_owned(),
         ]);
@@ -83,17 +84,24 @@ pub(crate) fn describe_running(snapshot: &Snapshot) -> String {
     }
 }
 
-/// Names the user who began an operation, and the user who last resumed it if they differ.
+/// Names the user who began an operation, and the last one who has asked something of it, if they differ.
 fn describe_users(past: &Past) -> Option<String> {
-    match (past.by(), last_user(past).filter(|last| Some(*last) != past.by())) {
-        (Some(began), Some(last)) => Some(format!("{began}, resumed by {last}")),
-        (None, Some(last)) => Some(format!("resumed by {last}")),
-        (began, None) => began.map(str::to_owned),
+    let last = past.interventions().last().and_then(|last| Some((last.asked, last.by.as_deref()?)));
+    let other = last.filter(|(_, by)| Some(*by) != past.by());
+    let other = other.map(|(asked, by)| format!("{} by {by}", past_tense(asked)));
+    match (past.by(), other) {
+        (Some(began), Some(other)) => Some(format!("{began}, {other}")),
+        (began, other) => other.or(began.map(str::to_owned)),
     }
 }
 
-fn last_user(past: &Past) -> Option<&str> {
-    past.resumed().last().and_then(|resumed| resumed.by.as_deref()).or(past.by())
+fn past_tense(asked: Asked) -> &'static str {
+    match asked {
+        Asked::Pause => "paused",
+        Asked::Resume => "resumed",
+        Asked::Undo => "undo requested",
+        _ => "stopped",
+    }
 }
 
 /// Returns the state of an operation for text output: `running`, `cut off` (interrupted), `paused`, or else
@@ -117,9 +125,12 @@ pub(crate) fn describe_times_and_steps(past: &Past) -> String {
         text.push_str(&format!(", ended {}", date_and_time(ended)));
     }
     text.push_str(&format!(", ran {}\n", in_words(past.duration())));
-    for Resumption { at, by, .. } in past.resumed() {
+    if let Some(cause) = past.cause() {
+        text.push_str(&format!("cause: {}\n", cause.escape_debug()));
+    }
+    for Intervention { at, asked, by, .. } in past.interventions() {
         let by = by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
-        text.push_str(&format!("resumed {}{by}\n", date_and_time(*at)));
+        text.push_str(&format!("{} {}{by}\n", past_tense(*asked), date_and_time(*at)));
     }
     text.push('\n');
 

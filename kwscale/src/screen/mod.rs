@@ -28,7 +28,7 @@ pub(crate) mod tests;
 pub(crate) mod unfinished;
 pub(crate) mod unwatched;
 
-pub(crate) use change::{NO_LABEL, cluster_name, plan, question};
+pub(crate) use change::{NO_LABEL, cluster_name, plan, question, question_for};
 pub(crate) use disks::disks;
 pub(crate) use findings::{Checked, MORE_EVIDENCE, answer};
 pub(crate) use names::Names;

@@ -73,7 +73,7 @@ async fn follow_on_terminal(ui: Ui, mut events: Events) {
 }
 
 /// The terminal display: permanent lines for the steps and their messages, and below them a status line for
-/// the current step.
+/// the current step and one for the whole operation.
 struct TerminalDisplay {
     bar: ProgressBar,
     /// The replicas that the current step moves.
@@ -91,7 +91,7 @@ struct TerminalDisplay {
 impl TerminalDisplay {
     fn new(target: ProgressDrawTarget, colour: bool, verbose: bool) -> Self {
         let bar = ProgressBar::with_draw_target(None, target);
-        let template = if colour { "{spinner:.cyan} {wide_msg}" } else { "{spinner} {wide_msg}" };
+        let template = if colour { "{spinner:.cyan} {msg}{prefix}" } else { "{spinner} {msg}{prefix}" };
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
@@ -140,6 +140,9 @@ impl TerminalDisplay {
             }
             // Data moves as expected, so the bar says more than the text of the wait.
             Progress::WaitReason { .. } if self.replicas.is_some() => self.activity = None,
+            Progress::Overall { .. } => {
+                self.bar.set_prefix(format!("\n  {}", cut(&text, columns.saturating_sub(SPINNER_COLUMNS))))
+            }
             Progress::Detail { .. } if !self.verbose => {}
             Progress::Warning { stands_alone: false, .. } => {}
             // The title of the step already says this.
@@ -247,6 +250,7 @@ mod tests {
             replicas(1358, 0.0, no_estimate),
             wait_reason(1358),
             replicas(731, 1213.0, Some(9130)),
+            Progress::Overall { fraction: 0.42, eta: Some(SignedDuration::from_secs(9150)) },
             waits("731 replicas to move; r77 is being copied"),
             waits(
                 "the cluster to recover, to mark node 5 again (node 1 at 10.0.0.1:26257 has not been heard of for 12 s)",

@@ -35,9 +35,13 @@ impl TypedFlags<'_> {
     }
 }
 
-/// Returns a `kwscale` command for the same cluster, ready to paste into a shell. It always has `--cluster`,
-/// because another shell may have a different `KWSCALE_CLUSTER`.
+/// Returns a `kwscale` command for the same cluster, ready to paste into a shell. It has `--cluster` unless
+/// `KWSCALE_CLUSTER` names the same file.
 pub(crate) fn command(global: &Global, words: impl Display) -> String {
+    if std::env::var_os("KWSCALE_CLUSTER").is_some_and(|file| file == global.cluster.as_os_str()) {
+        return format!("kwscale {words}");
+    }
+
     let cluster = format!("--cluster {}", quoted(&global.cluster));
     let words = words.to_string();
     match words.split_once(' ') {

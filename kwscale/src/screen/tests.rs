@@ -53,7 +53,7 @@ pub(crate) fn running_scale_in() -> kwdb_scale::Snapshot {
     let began = "2020-06-01T02:14:00Z";
     let fields = serde_json::json!({
         "id": "1", "goal": "scale-in of n5 (node 5)", "began": began, "since": began, "by": "ops@bastion", "pid": 19918,
-        "step": 2, "of": 4, "replicas": [31, 58], "eta": "2m",
+        "step": 2, "of": 4, "replicas": [31, 58], "fraction": 0.4, "eta": "2m",
     });
     serde_json::from_value(fields).unwrap()
 }

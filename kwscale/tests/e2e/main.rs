@@ -432,6 +432,11 @@ const SLOW: &[Entry] = &[
         operations::status_watch_and_history_report_every_operation_state,
         "it is about processes of kwscale, and stops one operation four times",
     ),
+    sim_only(
+        "plan_with_apply_asks_and_applies",
+        operations::plan_with_apply_asks_and_applies,
+        "it is about the command line",
+    ),
     both("scales_a_secure_cluster_out_and_in", change::scales_a_secure_cluster_out_and_in),
     both("scale_out_works_after_the_ca_is_rotated", certificates::scale_out_works_after_the_ca_is_rotated),
     both(

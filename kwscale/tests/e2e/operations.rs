@@ -61,6 +61,24 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
     old_operations_show_their_date(&lab);
 }
 
+pub(crate) fn plan_with_apply_asks_and_applies(case: &Case) {
+    let lab = case.lab(5, 40, &[]);
+    let remove = |host, more: &[&str]| {
+        lab.kwscale(&[&["plan", "scale-in", host, "--wait-healthy", "90s", "--apply"], more].concat())
+    };
+
+    lab.kwscale(&["plan", "scale-in", "n5", "--yes"]).exit(USAGE).says(&["--apply"]);
+    lab.kwscale(&["check", "scale-in", "n5", "--apply"]).exit(USAGE).says(&["use plan"]);
+    lab.kwscale(&["plan", "scale-out", "n5", "--apply", "--wipe-old-data"]).exit(USAGE).says(&["--consent"]);
+    remove("n5", &[]).exit(USAGE).says(&["Remove n5", "--yes"]);
+    assert!(lab.journal_files().is_empty());
+
+    remove("n5", &["--yes"]).exit(0).says(&["1. mark n5", "[4/4]"]);
+    assert_eq!(remove("n4", &["--yes", "--format", "json"]).exit(0).json()["schema"], "kwscale.apply/v1");
+    remove("n3", &["--yes"]).exit(REFUSED);
+    assert_eq!(lab.status().members(), [1, 2, 3]);
+}
+
 fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan: &str) {
     lab.hold(copy_from(5));
     let terminal = start_on_terminal(case, lab, &format!("apply '{plan}' --yes"));
