@@ -40,7 +40,9 @@ impl Cluster {
             };
 
             // The operation of that start can also be the reason for any other error.
-            let has_rival = matches!(error, Error::Busy(_)) && self.is_locked_for(plan).await;
+            let holder = self.ports().lock.holder().await.ok().flatten();
+            let has_rival =
+                matches!(error, Error::Busy(_)) && holder.is_none_or(|holder| holder.contains(&plan.id));
             if let Some(operation) = self.operation_with_key(key, plan).await? {
                 return Ok(operation);
             }

@@ -155,7 +155,7 @@ impl Serialize for Stopped {
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.cause, self.end()) {
-            (Some(cause), _) => write!(f, "the undo did not begin: {cause}"),
+            (Some(cause), _) => write!(f, "the request was not carried out: {cause}"),
             (None, End::Done(_)) => f.write_str("the operation was done before it could be undone"),
             (None, End::Stopped(stopped)) => CoreStopped { evidence: Vec::new(), ..stopped.clone() }.fmt(f),
             (None, end) => fmt::Display::fmt(end, f),

@@ -11,7 +11,7 @@ use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observe::Awaited;
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::plan::{Refusal, Start, Step};
-use kwdb_scale_core::ports::{Gateway, Journal, Ports, SettingsControl};
+use kwdb_scale_core::ports::{Gateway, Journal, PortError, PortErrorKind, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_core::warning::{Warning, WarningKind};
@@ -183,33 +183,9 @@ impl Cluster {
         configuration: Configuration,
     ) -> BoxFuture<'a, Result<(Arc<HeldLock>, History), Error>> {
         Box::pin(async move {
-            let Start { plan, consent, .. } = order;
-            validate_plan(plan, None)?;
-            self.must_be_cluster(&plan.cluster_id).await?;
-            if let Some(wanted) = plan.consent()
-                && consent.as_ref() != Some(&wanted)
-            {
-                return Err(Error::Consent { plan: plan.id.clone(), wanted });
-            }
-
+            self.check_order(order, configuration).await?;
+            let plan = &order.plan;
             let is_repair = plan.request.operation.is_repair();
-            if !is_repair && let Some(message) = self.describe_changed_hooks(&plan.request) {
-                let cure = "make the plan again, or configure its hooks";
-                return Err(Error::needs_person("hooks", &message, cure));
-            }
-            if self.bypasses_store() && !is_repair {
-                let message =
-                    "a local journal is only for removing dead nodes, because other machines use the store";
-                let cure = "leave out the journal directory, and wait for the store if it is down";
-                return Err(Error::needs_person("store", message, cure));
-            }
-
-            let certified = plan.steps.iter().filter_map(|step| match step {
-                Step::Certify { host, .. } => Some(host),
-                _ => None,
-            });
-            self.0.access.check_can_certify(certified)?;
-            self.check_again(&plan.request, &plan.findings, configuration).await?;
 
             // Read the journals under the lock, because a running operation's journal looks like an
             // interrupted one's.
@@ -219,6 +195,49 @@ impl Cluster {
             let history = lock.unlock_on_error(self.check_history(&plan.cluster_id, is_repair)).await?;
             Ok((lock, history))
         })
+    }
+
+    /// Like [`may_start`](Self::may_start), but takes no lock, so that it keeps no other caller out.
+    pub(crate) async fn foresee_start(&self, order: &Start) -> Result<(), Error> {
+        self.check_order(order, Configuration::Trust).await?;
+
+        let is_repair = order.plan.request.operation.is_repair();
+        if let Ok(Some(holder)) = self.ports().lock.holder().await
+            && !(is_repair && self.running_last_part().await.is_some())
+        {
+            return Err(self.lock_error(PortError::new(PortErrorKind::Denied, holder)));
+        }
+        self.check_history(&order.plan.cluster_id, is_repair).await.map(drop)
+    }
+
+    async fn check_order(&self, order: &Start, configuration: Configuration) -> Result<(), Error> {
+        let Start { plan, consent, .. } = order;
+        validate_plan(plan, None)?;
+        self.must_be_cluster(&plan.cluster_id).await?;
+        if let Some(wanted) = plan.consent()
+            && consent.as_ref() != Some(&wanted)
+        {
+            return Err(Error::Consent { plan: plan.id.clone(), wanted });
+        }
+
+        let is_repair = plan.request.operation.is_repair();
+        if !is_repair && let Some(message) = self.describe_changed_hooks(&plan.request) {
+            let cure = "make the plan again, or configure its hooks";
+            return Err(Error::needs_person("hooks", &message, cure));
+        }
+        if self.bypasses_store() && !is_repair {
+            let message =
+                "a local journal is only for removing dead nodes, because other machines use the store";
+            let cure = "leave out the journal directory, and wait for the store if it is down";
+            return Err(Error::needs_person("store", message, cure));
+        }
+
+        let certified = plan.steps.iter().filter_map(|step| match step {
+            Step::Certify { host, .. } => Some(host),
+            _ => None,
+        });
+        self.0.access.check_can_certify(certified)?;
+        self.check_again(&plan.request, &plan.findings, configuration).await
     }
 
     /// Reads the history before an operation starts. Fails if an unfinished operation must still restore a

@@ -30,7 +30,7 @@ pub enum Recheck {
 impl Cluster {
     /// Compares a plan with the cluster and the history, and repeats its checks. Call it when its approval arrives.
     ///
-    /// It changes nothing, counts no rows, and needs no consent. The operation checks everything once more.
+    /// It changes nothing, takes no lock, counts no rows, and needs no consent. The operation checks everything once more.
     ///
     /// # Errors
     /// Returns [`Error::Unsound`] or [`Error::OtherCluster`] for a plan that can never start here, and fails if the
@@ -64,7 +64,7 @@ impl Cluster {
             let mut obstacle = review.into_plan().err();
             if !plan.is_empty() {
                 let order = plan.clone().approve(plan.consent().unwrap_or_default());
-                obstacle = self.may_start(&order).await.err().or(obstacle);
+                obstacle = self.foresee_start(&order).await.err().or(obstacle);
             }
 
             // A member that is down, or another operation, changes the cluster only for a while.
