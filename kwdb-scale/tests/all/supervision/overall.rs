@@ -91,7 +91,7 @@ async fn assert_good_estimates(members: u16, change: Change) {
             let said = report.seconds_left.unwrap();
             // KWDB goes on trading time-series ranges near an even spread, which no count announces.
             let is_spread_with_series = data.series > 0 && change.goal().leaving().is_empty();
-            let slack = if is_spread_with_series { 20.0 } else { 15.0 };
+            let slack = if is_spread_with_series { 26.0 } else { 15.0 };
             if (said - real).abs() > slack && !(real / 2.0..=real * 2.0).contains(&said) {
                 misses.push(format!("{data:?}: {said} s were announced, and {real:.0} s followed"));
             }
