@@ -85,6 +85,9 @@ async fn review(State(service): Shared, Json(wish): Json<Wish>) -> Reply {
                 "name hosts in 'add', in 'remove', or in both",
             ));
         }
+        (_, []) if wish.gone => {
+            return Err(Failure::new(StatusCode::BAD_REQUEST, "'gone' needs hosts in 'remove'"));
+        }
         (add, []) => Change::add(add.iter().map(String::as_str)),
         ([], remove) => Change::remove(remove),
         (add, remove) => Change::replace(remove, add.iter().map(String::as_str)),
@@ -107,14 +110,14 @@ async fn review(State(service): Shared, Json(wish): Json<Wish>) -> Reply {
 }
 
 async fn recheck(State(service): Shared, Path(number): Path<u32>) -> Reply {
-    let plan = service.ticket(number)?.plan;
-    Ok(Json(json!({ "text": plan.to_string(), "recheck": service.cluster.recheck(&plan).await? })))
+    let order = service.order(number)?;
+    Ok(Json(json!({ "text": order.plan.to_string(), "recheck": service.cluster.recheck(order).await? })))
 }
 
 /// A client may repeat this request, at any instance, because the ticket is the key of the start.
 async fn approve(State(service): Shared, Path(number): Path<u32>, headers: HeaderMap) -> Reply {
-    let Ticket { plan, cause } = service.ticket(number)?;
-    if let outdated @ Recheck::Outdated(_) = service.cluster.recheck(&plan).await? {
+    let order = service.order(number)?;
+    if let outdated @ Recheck::Outdated(_) = service.cluster.recheck(order.clone()).await? {
         let message = "the cluster has changed since the review; ask for a new ticket";
         return Err(Failure::of(
             Next::PlanAgain,
@@ -122,9 +125,7 @@ async fn approve(State(service): Shared, Path(number): Path<u32>, headers: Heade
         ));
     }
 
-    let order: Start = plan.key(format!("ticket {number}")).by(user(&headers));
-    let order = order.cause(cause.unwrap_or_else(|| format!("ticket {number}")));
-    describe(&service.cluster.start(order).await?).await
+    describe(&service.cluster.start(order.by(user(&headers))).await?).await
 }
 
 async fn show(State(service): Shared, Path(id): Path<String>) -> Reply {
@@ -179,9 +180,12 @@ async fn describe(operation: &Operation) -> Reply {
 }
 
 impl Service {
-    fn ticket(&self, number: u32) -> Reply<Ticket> {
+    fn order(&self, number: u32) -> Reply<Start> {
+        let key = format!("ticket {number}");
         let ticket = self.tickets.get(number).map_err(Failure::internal)?;
-        ticket.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("there is no ticket {number}")))
+        let ticket =
+            ticket.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("there is no {key}")))?;
+        Ok(ticket.plan.key(&key).cause(ticket.cause.unwrap_or(key)))
     }
 }
 

@@ -51,6 +51,12 @@ impl From<Plan> for Start {
     }
 }
 
+impl From<&Plan> for Start {
+    fn from(plan: &Plan) -> Self {
+        plan.clone().into()
+    }
+}
+
 impl Plan {
     /// Approves the clearing of old data. `consent` must be the [`consent`](Self::consent) token of
     /// this plan, supplied by a person who has reviewed it. Plans that clear no data do not need approval.

@@ -113,8 +113,10 @@ impl Clock for SimClock {
     /// Advances the virtual time to `until`: in one jump, unless other calls are waiting too.
     async fn sleep_until(&self, until: Timestamp) {
         while self.world().is_in_real_time() && self.world().now() + STEP < until {
+            // Several sleepers share each step.
+            let next = self.world().now() + STEP;
             tokio::time::sleep(STEP).await;
-            self.world().advance(STEP);
+            self.world().advance_to(next);
         }
 
         // Let calls that get no answer time out on the way.

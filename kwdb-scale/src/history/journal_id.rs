@@ -31,6 +31,11 @@ pub(crate) fn key_in_id(order: &Start) -> Option<String> {
     Some(format!("~{digest}"))
 }
 
+/// Returns the id of the plan, which is the first part of a journal's id that has 16 hex digits.
+pub(crate) fn plan_in_id(id: &str) -> Option<&str> {
+    id.split('-').find(|part| part.len() == 16 && part.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// Returns the earliest time that sorts after the one in a journal id.
 fn time_just_after(id: &str) -> Option<Timestamp> {
     let prefix = id.split('-').next()?;

@@ -27,7 +27,7 @@ use crate::history::ownership::members_before;
 
 pub(crate) use crashes::KnownCrash;
 pub use interventions::{Asked, Intervention};
-pub(crate) use journal_id::{key_in_id, new_journal_id, truncate_name};
+pub(crate) use journal_id::{key_in_id, new_journal_id, plan_in_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;
 pub use past::{Past, PastStep, Resumption, Why};

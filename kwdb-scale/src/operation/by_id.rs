@@ -13,11 +13,11 @@ use super::resume::ResumeOptions;
 use super::start::must_not_pose_as_controller;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{Past, State};
+use crate::history::{Past, State, plan_in_id};
 
-/// A run reports its end a moment before it releases the lock.
-const UNLOCK_DEADLINE: Duration = Duration::from_secs(10);
-const UNLOCK_POLL: Duration = Duration::from_millis(20);
+/// A run holds the lock a moment before its first record, and a moment after it has reported its end.
+const HANDOVER_DEADLINE: Duration = Duration::from_secs(10);
+const HANDOVER_POLL: Duration = Duration::from_millis(20);
 
 /// # Controlling an operation by its id
 impl Cluster {
@@ -31,7 +31,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Fails with [`ErrorReason::NoSuchOperation`] if no journal has this id, and with [`Error::OtherCluster`] if it
+    /// Fails with [`ErrorReason::NoSuchOperation`] if no journal has this id, as for an empty plan, and with [`Error::OtherCluster`] if it
     /// belongs to another cluster.
     pub async fn operation(&self, id: &str) -> Result<Operation, Error> {
         self.find_and_attach(id).await
@@ -44,10 +44,22 @@ impl Cluster {
             }
 
             self.identify_store().await;
+            let _ = timeout(HANDOVER_DEADLINE, self.await_first_record(id)).await;
             let past = self.must_read_operation(id).await?;
             self.must_be_of_this_cluster(&past).await?;
             self.attach(past).await
         })
+    }
+
+    /// A start without a key returns before its task has written the journal. Both its id and its lock name the plan.
+    async fn await_first_record(&self, id: &str) {
+        let is_starting = async || {
+            let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
+            plan_in_id(id).is_some_and(|plan| holder.contains(plan))
+        };
+        while matches!(self.0.journals.first(id).await, Ok(None)) && is_starting().await {
+            sleep(HANDOVER_POLL).await;
+        }
     }
 
     async fn must_read_operation(&self, id: &str) -> Result<Past, Error> {
@@ -66,10 +78,10 @@ impl Cluster {
     async fn await_unlock(&self, plan: &Plan) {
         let unlocked = async {
             while self.is_locked_for(plan).await {
-                sleep(UNLOCK_POLL).await;
+                sleep(HANDOVER_POLL).await;
             }
         };
-        let _ = timeout(UNLOCK_DEADLINE, unlocked).await;
+        let _ = timeout(HANDOVER_DEADLINE, unlocked).await;
     }
 }
 
@@ -164,6 +176,15 @@ impl Operation {
     pub(super) async fn start_undo(&self) -> Result<Self, Error> {
         let mut past = self.past().await?;
         if past.state() == State::Running {
+            if past.ledger().plan.marks_dead_nodes() && !past.ledger().is_data_safe() {
+                let why = "only the process that runs a repair can undo it before its data is safe; ask there, or let it finish";
+                let error = PortError::new(PortErrorKind::Denied, why);
+                return Err(Error::because(
+                    ErrorReason::CannotPause,
+                    format!("operation {} is not undone", past.id()),
+                    error,
+                ));
+            }
             past = self.try_to_pause().await?;
         }
         self.cluster().undo_with(&past, ResumeOptions::default().by(self.requester())).await

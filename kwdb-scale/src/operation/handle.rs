@@ -350,7 +350,8 @@ impl Operation {
             let reading = cluster.history_since(id, &ledger.plan.cluster_id);
             let history = tokio::time::timeout(OPTIONAL_READ_DEADLINE, reading).await;
             let mut history = history.ok().and_then(Result::ok).unwrap_or_default();
-            if self.0.shared.canceller.is_none() {
+            // A run that is only no longer followed may still go on.
+            if self.0.shared.canceller.is_none() && self.snapshot().end.is_none() {
                 history = cluster.with_running(history).await;
             }
 

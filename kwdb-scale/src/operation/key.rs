@@ -10,7 +10,9 @@ use super::handle::Operation;
 use super::pause_request::POLL;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
+use crate::history::Past;
 use crate::review::validate::validate_plan;
+use crate::spec::SpecError;
 
 /// The time for which a start waits for another one of the same plan, which has the lock but no journal yet.
 const RIVAL_DEADLINE: Duration = Duration::from_secs(10);
@@ -20,6 +22,12 @@ impl Cluster {
     pub(super) async fn start_once(&self, order: Start, key: &str) -> Result<Operation, Error> {
         let plan = &order.plan;
         validate_plan(plan, None)?;
+        if order.key.as_deref() == Some("") {
+            return Err(Error::Spec(SpecError::new(
+                None,
+                "key: it is empty; give each plan a key of its own",
+            )));
+        }
 
         let give_up_at = Instant::now() + RIVAL_DEADLINE;
         loop {
@@ -54,9 +62,15 @@ impl Cluster {
     }
 
     async fn operation_with_key(&self, key: &str, plan: &Plan) -> Result<Option<Operation>, Error> {
+        let Some(past) = self.find_by_key(key, plan).await? else { return Ok(None) };
+        self.attach(past).await.map(Some)
+    }
+
+    /// Fails if the key belongs to another plan.
+    pub(crate) async fn find_by_key(&self, key: &str, plan: &Plan) -> Result<Option<Past>, Error> {
         let Some(past) = self.find_operation(key, |_| true).await? else { return Ok(None) };
         if past.ledger().plan.id == plan.id {
-            return self.attach(past).await.map(Some);
+            return Ok(Some(past));
         }
 
         let why = format!(

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use kwdb_scale_core::execute::{End, Progress};
+use kwdb_scale_core::execute::{End, Ledger, Progress};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -112,7 +112,7 @@ fn snapshot_of(past: &Past, cluster: &Cluster) -> Snapshot {
     let resumed = past.resumed().last();
     let since = resumed.map_or(past.began(), |resumed| resumed.at);
     Snapshot {
-        step: if ledger.admitted { ledger.plan.steps.len().min(ledger.cursor + 1) } else { 0 },
+        step: current_step(ledger),
         by: resumed.map_or(past.by(), |resumed| resumed.by.as_deref()).map(str::to_owned),
         pid: 0,
         label: Some(cluster.label().to_owned()),
@@ -120,6 +120,11 @@ fn snapshot_of(past: &Past, cluster: &Cluster) -> Snapshot {
         fraction: past.fraction,
         ..Snapshot::new(past.id().to_owned(), &ledger.plan, past.began(), since)
     }
+}
+
+/// Returns the number of the step, from 1, or 0 before the first.
+pub(super) fn current_step(ledger: &Ledger) -> usize {
+    if ledger.admitted { ledger.plan.steps.len().min(ledger.cursor + 1) } else { 0 }
 }
 
 fn end_of(past: &Past) -> End {

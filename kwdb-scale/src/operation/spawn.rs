@@ -11,6 +11,7 @@ use tracing::Instrument as _;
 
 use super::handle::Operation;
 use super::lock::HeldLock;
+use super::mirror::current_step;
 use super::pause_request;
 use super::task::Task;
 use crate::cluster::Cluster;
@@ -42,7 +43,7 @@ impl Operation {
         let ledger = operation.ledger().clone();
         let is_undo = ledger.cancel == Some(Cancel::Undo);
         let snapshot = Snapshot {
-            step: ledger.cursor,
+            step: current_step(&ledger),
             by: Some(by),
             undoing: is_undo,
             label: Some(cluster.label().to_owned()),

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::plan::cure::Cure;
+use kwdb_scale_local::operator;
 
+use super::resume::ResumeOptions;
 use super::unfinished::Unfinished;
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -23,7 +25,8 @@ type Causes = BTreeMap<String, String>;
 /// # Supervising
 impl Cluster {
     /// Resumes the operations that were interrupted or have failed, as their [`Next`] says, until this handle is
-    /// [closed](Self::close). Spawn it when your service starts. It starts no change, and ends no pause.
+    /// [closed](Self::close). Spawn it when your service starts. It starts no change, and ends no pause. The
+    /// journal has its resumes under the name `supervisor:USER@MACHINE`.
     ///
     /// It calls `page` once for each cause that needs a person, and again when that has passed. Such causes are
     /// [`Next::CallPerson`] of an unfinished operation or of the newest one, and an error that lasts 15 minutes.
@@ -92,7 +95,7 @@ impl Cluster {
 
         let now = self.ports().clock.now();
         let Some(due) = unfinished.into_iter().find(|left| is_due(left, now)) else { return Ok(()) };
-        match due.resume().await {
+        match due.resume_with(ResumeOptions::default().by(format!("supervisor:{}", operator()))).await {
             // Another instance was faster, or the handle has just been closed.
             Err(error) if matches!(error, Error::Busy(_)) || error.next() == Next::Leave => Ok(()),
             resumed => resumed.map(drop),

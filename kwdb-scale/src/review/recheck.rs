@@ -1,7 +1,7 @@
 //! Finds out whether a plan that has waited can still be started.
 
 use futures_util::future::BoxFuture;
-use kwdb_scale_core::plan::{Drift, Plan};
+use kwdb_scale_core::plan::{Drift, Start};
 use kwdb_scale_core::request::change::Change;
 use serde::Serialize;
 
@@ -9,7 +9,7 @@ use super::SharedRows;
 use super::validate::validate_plan;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{Past, State};
+use crate::history::{Past, State, key_in_id};
 
 /// What has become of a plan since it was made. Returned by [`Cluster::recheck`].
 #[derive(Debug, Serialize)]
@@ -22,28 +22,37 @@ pub enum Recheck {
     NotNow(Error),
     /// The cluster has changed in these ways. Make a new plan.
     Outdated(Vec<Drift>),
-    /// This operation carries it out, or has done so.
+    /// This operation carries it out, or has done so. With a key, it is the operation of that key in any state, and
+    /// another start would only return it.
     AlreadyRun(Box<Past>),
 }
 
 /// # Checking a plan again
 impl Cluster {
     /// Compares a plan with the cluster and the history, and repeats its checks. Call it when its approval arrives.
+    /// Pass `&plan`, or the plan with its [key](crate::Plan::key).
     ///
     /// It changes nothing, takes no lock, counts no rows, and needs no consent. The operation checks everything once more.
     ///
     /// # Errors
     /// Returns [`Error::Unsound`] or [`Error::OtherCluster`] for a plan that can never start here, and fails if the
     /// cluster or the journals cannot be read.
-    pub async fn recheck(&self, plan: &Plan) -> Result<Recheck, Error> {
-        self.compare_with_plan(plan).await
+    pub async fn recheck(&self, order: impl Into<Start>) -> Result<Recheck, Error> {
+        self.compare_with_plan(order.into()).await
     }
 
-    fn compare_with_plan<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, Result<Recheck, Error>> {
+    fn compare_with_plan(&self, order: Start) -> BoxFuture<'_, Result<Recheck, Error>> {
         Box::pin(async move {
+            let plan = &order.plan;
             validate_plan(plan, None)?;
             self.must_be_cluster(&plan.cluster_id).await?;
             self.identify_store().await;
+
+            if let Some(key) = key_in_id(&order)
+                && let Some(past) = self.find_by_key(&key, plan).await?
+            {
+                return Ok(Recheck::AlreadyRun(Box::new(past)));
+            }
 
             let has_effect =
                 |past: &Past| !matches!(past.state(), State::Refused | State::Yielded | State::Undone);
@@ -68,8 +77,9 @@ impl Cluster {
             }
 
             // A member that is down, or another operation, changes the cluster only for a while.
+            let may_pass = |error: &Error| error.is_transient() || matches!(error, Error::Unfinished { .. });
             Ok(match obstacle {
-                Some(error) if drift.is_empty() || error.is_transient() => Recheck::NotNow(error),
+                Some(error) if drift.is_empty() || may_pass(&error) => Recheck::NotNow(error),
                 _ if drift.is_empty() => Recheck::Valid,
                 _ => Recheck::Outdated(drift),
             })

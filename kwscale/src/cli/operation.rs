@@ -32,7 +32,7 @@ pub(crate) struct RunArgs {
 /// The arguments of `pause`.
 #[derive(Args, Debug)]
 pub(crate) struct PauseArgs {
-    /// Do not ask for confirmation if the pause makes ranges grow again.
+    /// Do not ask for confirmation if the pause makes ranges grow again. Without a terminal, it only warns.
     #[arg(long)]
     pub(crate) yes: bool,
     /// The directory of journals, or the journal of an older operation. The default is kwscale-journal beside

@@ -135,20 +135,25 @@ impl Operation {
         let lock = take_lock(&ports, &plan).await?;
 
         // A repeated start looks for the journal, so that must exist before this one returns.
-        let (mut machine, first_record_number) = if key.is_some() {
-            let record = Record::Begun { plan: Box::new(plan.clone()) };
-            let first = JournalRecord { seq: 1, at: ports.clock.now(), record };
-            ports.journal.append(&first).await.map_err(ExecuteError::Journal)?;
-            (Machine::resume(Ledger::new(plan)), 2)
+        let cause = cause.map(|text| Record::Cause { text });
+        let mut first_record_number = 1;
+        let mut machine = if key.is_some() {
+            for record in [Record::Begun { plan: Box::new(plan.clone()) }].into_iter().chain(cause) {
+                let entry = JournalRecord { seq: first_record_number, at: ports.clock.now(), record };
+                ports.journal.append(&entry).await.map_err(ExecuteError::Journal)?;
+                first_record_number += 1;
+            }
+            Machine::resume(Ledger::new(plan))
         } else {
-            (Machine::begin(plan), 1)
+            let mut machine = Machine::begin(plan);
+            if let Some(cause) = cause {
+                machine.record(cause);
+            }
+            machine
         };
 
         if !counts_rows {
             machine.skip_row_counts();
-        }
-        if let Some(cause) = cause {
-            machine.record_cause(cause);
         }
         Ok(Self::launch(Driver::new(machine, ports, lock, first_record_number), launch))
     }

@@ -149,10 +149,6 @@ impl Machine {
         }
     }
 
-    pub(super) fn record_cause(&mut self, text: String) {
-        self.record(Record::Cause { text });
-    }
-
     pub(super) fn note_asker(&mut self, by: Option<String>) {
         if by.is_some() {
             self.state.ending.asker = by;
@@ -235,7 +231,7 @@ impl Machine {
         Transition { state: &mut self.state, at, effects: &mut self.effects }
     }
 
-    fn record(&mut self, record: Record) {
+    pub(super) fn record(&mut self, record: Record) {
         self.effects.extend(self.state.apply(record).map(Output::Record));
     }
 

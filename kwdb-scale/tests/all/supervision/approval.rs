@@ -96,6 +96,29 @@ async fn start_after_a_crash_finds_the_interrupted_operation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn undone_plan_is_valid_again_but_not_under_its_old_key() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let plan = plan_removal(&cluster, "n4").await;
+    cluster.start(plan.clone().key("7")).await.unwrap().undo().await.unwrap();
+    world.advance(Duration::from_mins(10));
+
+    let recheck = async |key| cluster.recheck(plan.clone().key(key)).await.unwrap();
+    assert_matches!(recheck("7").await, Recheck::AlreadyRun(past) if past.state() == State::Undone);
+    assert_matches!(recheck("8").await, Recheck::Valid);
+    assert_matches!(cluster.start(plan.key("")).await, Err(Error::Spec(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn plan_is_not_outdated_by_the_pause_of_another_operation() {
+    let cluster = Cluster::simulated(&busy_world());
+    let plan = plan_removal(&cluster, "n4").await;
+    start_moving(&cluster).await.pause().await.unwrap();
+
+    assert_matches!(cluster.recheck(&plan).await.unwrap(), Recheck::NotNow(Error::Unfinished { .. }));
+}
+
+#[tokio::test(start_paused = true)]
 async fn key_belongs_to_one_plan() {
     let cluster = Cluster::simulated(&World::started(5));
     let other = plan_removal(&cluster, "n4").await;

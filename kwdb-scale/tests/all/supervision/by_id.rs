@@ -106,6 +106,27 @@ async fn operation_that_has_ended_gives_its_result_and_takes_no_request() {
     assert!(found.undo().await.is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn id_works_elsewhere_as_soon_as_the_start_has_returned() {
+    for (_, one, other) in pairs().await {
+        let id = one.start(plan_removal(&one, "n5").await).await.unwrap().id();
+
+        other.operation(&id).await.unwrap().wait().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn crashed_run_is_not_taken_for_a_stop_by_a_person_once_it_is_resumed() {
+    let [(_, one, other), _] = pairs().await;
+    let id = start_moving(&one).await.id();
+    one.simulate_crash().await;
+    let crashed = other.operation(&id).await.unwrap();
+
+    crashed.resume().await.unwrap();
+
+    assert_matches!(crashed.wait().await.unwrap_err().next(), Next::ResumeAfter(_));
+}
+
 #[tokio::test]
 async fn unknown_id_is_an_error_of_its_own() {
     let cluster = Cluster::simulated(&World::started(3));
