@@ -50,7 +50,7 @@ fn status_says_which_nodes_to_start(case: &Case, lab: &TestLab<'_>) {
         lab.lab_command("kill", &[host]);
     }
 
-    lab.kwscale(&["status"]).exit(REFUSED).says(&[
+    let report = lab.kwscale(&["status"]).exit(REFUSED).says(&[
         "stopped: n1, n2, n3",
         // The journal of the removal of n4 is damaged.
         "cannot be told from members",
@@ -58,9 +58,16 @@ fn status_says_which_nodes_to_start(case: &Case, lab: &TestLab<'_>) {
         "n5 (node 5)",
     ]);
 
-    for host in ["n1", "n2", "n3"] {
-        lab.lab_command("restart", &[host]);
-    }
+    assert!(!report.stdout.contains("on n5: "), "{}", report.stdout);
+
+    let command = report.stdout.lines().find_map(|line| line.trim().strip_prefix("on n1: ")).unwrap();
+    assert!(
+        command.contains(&lab.listen_addr("n2")) && !command.contains(&lab.listen_addr("n5")),
+        "{command}"
+    );
+    case.paste(&format!("{command} >/dev/null 2>&1")).exit(0);
+    // Two of the three make a quorum, so the pasted command must have worked.
+    lab.lab_command("restart", &["n2"]);
     case.until("the cluster answers again", 120, || lab.try_status().is_some());
 }
 

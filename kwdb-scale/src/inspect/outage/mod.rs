@@ -1,6 +1,7 @@
 //! Says which nodes to start while the cluster does not answer. The hosts and the journals are then the only
 //! sources.
 
+mod configured;
 mod given_up;
 mod text;
 
@@ -11,6 +12,7 @@ use kwdb_scale_core::kwbase::ExpectedCluster;
 use kwdb_scale_core::observation::sighting::{Inspected, Sighting};
 use kwdb_scale_core::ports::distance::unless_silent_on;
 use kwdb_scale_core::ports::{HostFacts, PortError};
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{Address, HostName, NodeId};
 use serde::Serialize;
 
@@ -50,8 +52,10 @@ pub struct OutageHost {
     pub given_up: Option<NodeId>,
     /// The next step for a person.
     pub advice: OutageAdvice,
-    /// The command that starts its unit or container, if it has one.
+    /// The command that starts its unit or container. For a plain process, it is the one that the configuration describes.
     pub start_command: Option<String>,
+    #[serde(skip)]
+    installed: Option<Version>,
 }
 
 /// The next step for a person on one host. It is never to stop a node.
@@ -97,7 +101,7 @@ impl OutageHost {
             Sighting::Stopped => OutageAdvice::Start,
             _ => OutageAdvice::CheckFirst,
         };
-        Self { host, address, sighting, given_up: None, advice, start_command: None }
+        Self { host, address, sighting, given_up: None, advice, start_command: None, installed: None }
     }
 
     fn give_up(&mut self, node: NodeId) {
@@ -148,6 +152,10 @@ impl Cluster {
                 }
             }
 
+            if let Some(real) = self.0.access.real() {
+                configured::add_start_commands(&mut hosts, &real.resolved, &own);
+            }
+
             let lacks_journals = journals_error.is_some()
                 || own.operations().next().is_none()
                 || own.damaged().next().is_some();
@@ -158,19 +166,26 @@ impl Cluster {
     async fn visit(&self, name: HostName, address: Address) -> OutageHost {
         let expected = self.0.ownership.evidence().expected_in_outage();
         let inspection = self.inspect_what_will_run(&name, &address, expected.as_ref());
-        let (sighting, start_command) =
-            match unless_silent_on(&*self.ports().clock, HOST_DEADLINE, inspection).await {
-                Some(Ok(facts)) => {
-                    let inspected = Inspected { facts: &facts, address: &address };
-                    match expected.as_ref().and_then(|expected| inspected.other_site(expected.id())) {
-                        Some(sighting) => (sighting, None),
-                        None => (inspected.sighting(), inspected.start_command()),
-                    }
-                }
-                Some(Err(error)) if !error.kind().is_transient() => (Sighting::Unknown(error.chain()), None),
-                _ => (Sighting::Unknown("the machine is off, or does not answer".to_owned()), None),
-            };
-        OutageHost { start_command, ..OutageHost::new(Some(name), address, sighting) }
+        let inspection = unless_silent_on(&*self.ports().clock, HOST_DEADLINE, inspection).await;
+
+        let seen = |sighting| OutageHost::new(Some(name.clone()), address.clone(), sighting);
+        let facts = match inspection {
+            Some(Ok(facts)) => facts,
+            Some(Err(error)) if !error.kind().is_transient() => {
+                return seen(Sighting::Unknown(error.chain()));
+            }
+            _ => return seen(Sighting::Unknown("the machine is off, or does not answer".to_owned())),
+        };
+
+        let inspected = Inspected { facts: &facts, address: &address };
+        if let Some(sighting) = expected.as_ref().and_then(|expected| inspected.other_site(expected.id())) {
+            return seen(sighting);
+        }
+        OutageHost {
+            start_command: inspected.start_command(),
+            installed: facts.build.known().and_then(|build| Version::parse(build).ok()),
+            ..seen(inspected.sighting())
+        }
     }
 
     /// In an outage there is no time to correct the configuration, whose sudo or stores may be wrong.

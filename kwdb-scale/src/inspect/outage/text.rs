@@ -15,10 +15,10 @@ impl fmt::Display for Outage {
         hosts.sort_by_key(|host| (host.given_up.is_some(), &host.sighting, &host.start_command));
 
         for alike in hosts.chunk_by(|one, other| line(one, "") == line(other, "")) {
-            let names = Vec::from_iter(alike.iter().copied().map(name)).join(", ");
             if let Some(first) = alike.first() {
-                writeln!(f, "{}", line(first, &names))?;
+                writeln!(f, "{}", line(first, &names(alike)))?;
             }
+            write_start_commands(f, alike)?;
         }
 
         if let Some(error) = &self.journals_error {
@@ -31,6 +31,27 @@ impl fmt::Display for Outage {
         }
         f.write_str(CAVEAT)
     }
+}
+
+fn write_start_commands(f: &mut fmt::Formatter<'_>, hosts: &[&OutageHost]) -> fmt::Result {
+    for alike in hosts.chunk_by(|one, other| one.start_command == other.start_command) {
+        if let Some(command) = alike.first().and_then(|host| advised_command(host)) {
+            writeln!(f, "  on {}: {command}", names(alike))?;
+        }
+    }
+    Ok(())
+}
+
+fn advised_command(host: &OutageHost) -> Option<&str> {
+    let is_to_start = matches!(
+        host.sighting,
+        Sighting::Stopped | Sighting::DiskFull | Sighting::DiskReadOnly | Sighting::StoreUnseen(_)
+    );
+    host.start_command.as_deref().filter(|_| is_to_start)
+}
+
+fn names(hosts: &[&OutageHost]) -> String {
+    Vec::from_iter(hosts.iter().copied().map(name)).join(", ")
 }
 
 fn name(host: &OutageHost) -> String {
@@ -51,8 +72,8 @@ fn line(host: &OutageHost, names: &str) -> String {
     }
 
     let how = match &host.start_command {
-        Some(command) => format!("with: {command}"),
-        None => "on its store, with the command that started it before".to_owned(),
+        Some(_) => "with its command:",
+        None => "on its store, with the command that started it before",
     };
     let rest = match &host.sighting {
         Sighting::Stopped => format!("; start each {how}"),
