@@ -95,6 +95,8 @@ pub struct Ledger {
     pub stream_gaps: Vec<StreamGap>,
     /// Start of the current suspension. It stays set if a suspended operation is undone.
     pub suspended: Option<Timestamp>,
+    /// `true` if the operation has had more than one run.
+    pub was_resumed: bool,
     /// A suspension is due, and is not complete yet.
     suspension_due: bool,
     /// A resume has asked to end the suspension, and no run has stopped for a cause of its own since.
@@ -183,6 +185,7 @@ impl Ledger {
             stream_gaps: Vec::new(),
             installed: BTreeMap::new(),
             suspended: None,
+            was_resumed: false,
             suspension_due: false,
             continuation_due: false,
             switched_off: BTreeSet::new(),
@@ -546,6 +549,7 @@ impl Ledger {
             self.retreats.acknowledge();
         }
         self.ended = None;
+        self.was_resumed = true;
 
         // A resume clears only a request to stop. An undo must be completed, because the steps cannot
         // continue from a half-undone state.

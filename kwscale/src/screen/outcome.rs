@@ -163,15 +163,17 @@ impl Ending<'_> {
         let took =
             |word: &str| self.took.map_or_else(String::new, |took| format!(" {word} {}", in_words(took)));
         let members = match (plan.members_before, plan.members_after) {
-            (before, after) if before == after => format!("{after} members"),
-            (before, after) => format!("{before} → {after} members"),
+            // Another operation may have changed the members between two runs. The proof has their number.
+            _ if self.ledger.was_resumed => String::new(),
+            (before, after) if before == after => format!(", {after} members"),
+            (before, after) => format!(", {before} → {after} members"),
         };
 
         match self.end {
             End::Done(_) if self.ledger.are_rows_unproven() => {
-                format!("done{}, but the rows need a person: {}, {members}\n", took("in"), self.goal)
+                format!("done{}, but the rows need a person: {}{members}\n", took("in"), self.goal)
             }
-            End::Done(_) => format!("done{}: {}, {members}\n", took("in"), self.goal),
+            End::Done(_) => format!("done{}: {}{members}\n", took("in"), self.goal),
             End::Undone(_) => format!("undone{}: {}\n", took("in"), self.goal),
             End::Stopped(stopped) if stopped.reason == StopReason::Suspended => {
                 format!("paused{}: {}\n{}\n", took("after"), self.goal, stopped.message)
@@ -267,6 +269,17 @@ mod tests {
         let text = text_after_3_min_12_s(&done, &success, ALL_EVIDENCE);
         assert!(text.starts_with("done in 3 min 12 s: "), "{text}");
         assert_eq!(text.lines().count(), 2, "one line for the result, and one for its verification: {text}");
+    }
+
+    #[test]
+    fn headline_of_a_resumed_operation_leaves_the_number_of_members_to_the_proof() {
+        let mut ledger = replayed_journal("memory/journal-scale-out.jsonl", ALL_RECORDS);
+        let success = End::Done(ledger.notes.clone());
+        assert!(text_after_3_min_12_s(&ledger, &success, ALL_EVIDENCE).contains(" → "));
+
+        ledger.was_resumed = true;
+        let text = text_after_3_min_12_s(&ledger, &success, ALL_EVIDENCE);
+        assert!(text.starts_with("done in 3 min 12 s: scale-out by n5\n"), "{text}");
     }
 
     #[test]
