@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use super::leaving_nodes::emptiness::{self, Count, Counts, planned_stores};
 use super::marks::guarding;
 use super::marks::rivals;
-use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::names::{name, short_names, verb};
 use super::vocabulary::sickness;
 use super::vocabulary::verdict::{Ctx, Verdict};
 use super::vocabulary::view::{gateway_views, health_queries, poll_gateways, remaining_members};
@@ -144,7 +144,7 @@ fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> 
     };
 
     ctx.detail(work.removal.moves.nudges.summary());
-    let list = names(&ctx.state.ledger, nodes);
+    let list = short_names(&ctx.state.ledger, nodes);
     let hold = verb(nodes, "holds", "hold");
     let members = ctx.state.views_needed();
     Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it {samples} times)"))

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 
 use super::leaving_nodes::emptiness::{self, Count, Counts, planned_stores};
-use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::names::{name, names, short_names, verb};
 use super::vocabulary::sickness;
 use super::vocabulary::verdict::{Ctx, Verdict};
 use super::vocabulary::view::{describe_missing_nodes, health_queries, remaining_members};
@@ -165,7 +165,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) ->
         Err(verdict) => return verdict,
     };
     ctx.detail(work.moves.nudges.summary());
-    let list = names(&ctx.state.ledger, nodes);
+    let list = short_names(&ctx.state.ledger, nodes);
     let members = ctx.state.views_needed();
     Verdict::Done(format!(
         "every replica of {list} has been replaced ({members} members confirmed it {samples} times)"

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::leaving_nodes::emptiness::{self, stop_for_recommission};
 use super::marks::arrivals;
 use super::new_nodes::restarts;
-use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::names::{name, short_names, verb};
 use super::vocabulary::verdict::{self, Ctx, Verdict};
 use super::vocabulary::view::{MarkState, health_problems, health_queries, mark_state, poll_gateways};
 use crate::execute::event::Look;
@@ -38,7 +38,7 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
 pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
     let marks: Vec<MarkState> = nodes.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
-    let names = names(&ctx.state.ledger, nodes);
+    let names = short_names(&ctx.state.ledger, nodes);
     let has_tried_to_mark = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
 
     if marks.iter().all(|b| *b == MarkState::Set) && has_tried_to_mark {

@@ -17,7 +17,7 @@ use super::leaving_nodes::emptiness::block_if_recommissioned;
 use super::mark::changed_identity;
 use super::restore_setting;
 use super::set_setting;
-use super::vocabulary::names::{name, names, verb};
+use super::vocabulary::names::{name, names, short_names, verb};
 use super::vocabulary::setting;
 use super::vocabulary::verdict::{self, ACT_SHOWS_WITHIN, Ctx, Verdict};
 use super::vocabulary::view::{
@@ -98,7 +98,7 @@ pub(super) fn decide_mark(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId
 fn confirm_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let marks: Vec<MarkState> = nodes.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
-    let list = names(&ctx.state.ledger, nodes);
+    let list = short_names(&ctx.state.ledger, nodes);
     let has_tried_to_mark = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
 
     if marks.iter().all(|b| *b == MarkState::Set) && has_tried_to_mark {

@@ -32,6 +32,11 @@ pub(in crate::execute) fn names<'a>(ledger: &Ledger, nodes: impl IntoIterator<It
     nodes.into_iter().map(|node| name(ledger, *node)).collect::<Vec<_>>().join(", ")
 }
 
+/// Returns a list such as `n5, n6`, for a result whose step has named the nodes in full.
+pub(in crate::execute) fn short_names(ledger: &Ledger, nodes: &[NodeId]) -> String {
+    Vec::from_iter(nodes.iter().map(|node| short_name(ledger, *node))).join(", ")
+}
+
 pub(in crate::execute) fn verb<'a>(nodes: &[NodeId], one: &'a str, many: &'a str) -> &'a str {
     if nodes.len() == 1 { one } else { many }
 }
