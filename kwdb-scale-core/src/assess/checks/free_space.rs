@@ -84,7 +84,7 @@ fn check_node(name: &str, disks: &[Option<Disk>], arriving: Option<u64>) -> Opti
     }
 
     let problem = Problem::new(message)
-        .cure("delete other files there, or add disk space: a node dies when its disk is full")
+        .cure("add disk space, or delete any other files there: a node dies when its disk is full")
         .retry(Retry::WhenFactChanges(format!("disk of {name}")));
     Some(problem.warn_if(too_small.is_none()))
 }

@@ -75,7 +75,7 @@ impl RoundFindings {
         for Repeated { found: mut finding, rounds } in repeated {
             if self.rounds > 1 {
                 finding.message =
-                    format!("in {} of {}: {}", name_rounds(&rounds), self.rounds, finding.message);
+                    format!("expected in {} of {}: {}", name_rounds(&rounds), self.rounds, finding.message);
             }
             if passes_at_the_end && self.rounds > 1 && finding.severity > Severity::Info {
                 finding.evidence.push(ONLY_BETWEEN.to_owned());

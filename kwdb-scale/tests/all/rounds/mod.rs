@@ -81,7 +81,10 @@ async fn finding_of_a_round_has_its_usual_name_and_severity_and_names_the_round(
     let site = Site::new(&in_zones("abc"), &in_zones("aab"), None);
     let change = one_by_one(&[1, 3], &[4, 5, 6], 1);
     let found = findings(&site, &change, "locality-majority").await;
-    assert!(found.iter().any(|finding| finding.message.starts_with("in round 2 of 3: ")), "{found:#?}");
+    assert!(
+        found.iter().any(|finding| finding.message.starts_with("expected in round 2 of 3: ")),
+        "{found:#?}"
+    );
     assert!(found.iter().all(|finding| finding.severity == Severity::Refuse));
 
     let accepted = findings(&site, &change.accept("locality-majority"), "locality-majority").await;
@@ -92,7 +95,10 @@ async fn finding_of_a_round_has_its_usual_name_and_severity_and_names_the_round(
 
     let site = Site::new(&in_zones("abc"), &in_zones("ad"), ONE_IN_EACH_ZONE);
     let found = findings(&site, &one_by_one(&[1, 2], &[4, 5], 1), "constraints-block").await;
-    assert!(found.iter().any(|finding| finding.message.starts_with("in round 2 of 2: ")), "{found:#?}");
+    assert!(
+        found.iter().any(|finding| finding.message.starts_with("expected in round 2 of 2: ")),
+        "{found:#?}"
+    );
     assert!(found.iter().all(|finding| finding.severity == Severity::Refuse));
 }
 
@@ -107,7 +113,7 @@ async fn disk_that_suffices_only_at_the_end_is_refused() {
     let found = findings(&site, &one_by_one(&[1, 2, 3], &hosts, 1), "disk-projected").await;
 
     assert_eq!(found[0].severity, Severity::Refuse, "{found:#?}");
-    assert!(found[0].message.starts_with("in round 1 of 6: "), "{found:#?}");
+    assert!(found[0].message.starts_with("expected in round 1 of 6: "), "{found:#?}");
     assert!(found.iter().all(|finding| !finding.message.contains("node 4")), "{found:#?}");
 }
 
