@@ -92,7 +92,7 @@ impl Cluster {
 }
 
 fn unreadable_finding(error: &PortError) -> Finding {
-    let message = format!("the cluster cannot be read: {}", error.chain());
-    Finding::new("plan-facts", Severity::Refuse, message)
+    Finding::new("plan-facts", Severity::Refuse, "the cluster cannot be read")
+        .evidence(error.chain())
         .retry(Retry::WhenFactChanges("membership".to_owned()))
 }
