@@ -31,6 +31,8 @@ use crate::warning::{Warning, WarningKind};
 
 /// Maximum age of the final replica count. An older one is repeated before the stop.
 const CONFIRMATION_LASTS: SignedDuration = SignedDuration::from_secs(60);
+/// KWDB ends its process ten seconds after a request to shut down. A busy machine needs longer.
+const EXIT_TAKES: SignedDuration = SignedDuration::from_secs(30);
 
 /// Returns the node of the current step, and the nodes of the stop steps that directly follow it.
 fn nodes_stopped_together(state: &State) -> Vec<NodeId> {
@@ -152,6 +154,10 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         ctx.note(format!("the host of {name} does not answer, or is another machine; check the network if this step is slow"));
     }
     if is_confirmed_down && process == ProcessState::Running && successor.is_none() {
+        if may_be_exiting(ctx, node) {
+            return Verdict::Wait(format!("the process of {name} to end"));
+        }
+
         // The members see the node down, yet something runs. The node is frozen or cut off, or the process is
         // not the node's. A stop command could fail or hit the wrong process.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
@@ -211,6 +217,11 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         return Verdict::Wait(format!("the other members to see that {name} is gone"));
     }
     count_then_stop(ctx, gate, node, &name)
+}
+
+fn may_be_exiting(ctx: &Ctx<'_>, node: NodeId) -> bool {
+    let is_stop_recent = ctx.state.timers.acted_at().is_some_and(|told| ctx.at < later(told, EXIT_TAKES));
+    down::was_told_to_stop(ctx, node) && is_stop_recent
 }
 
 /// Returns a wait until the node has been down long enough to show that nothing restarts it.

@@ -5,6 +5,7 @@ mod errors;
 mod history;
 mod planning;
 mod resume;
+mod slow_exit;
 mod undo;
 
 use std::time::Duration;
