@@ -15,6 +15,8 @@ const SMALLEST_SAMPLE: f64 = 0.02;
 const NEARLY_SPREAD: f64 = 0.85;
 /// Such a spread ends when its samples agree, within about twice this many seconds.
 const SETTLING: f64 = 16.0;
+/// A round may be slower than the next by at least this factor, because KWDB's own pace varies.
+const VARIATION: f64 = 1.5;
 /// Only the end of the operation completes it.
 const ALMOST_DONE: f64 = 0.99;
 
@@ -209,8 +211,14 @@ fn times_of(ledger: &Ledger) -> &[StepTime] {
     ledger.estimate.as_ref().map_or(&[], |estimate| &estimate.times)
 }
 
+/// Returns the factor for the forecast of moves to come. A slow round may be an exception, so it counts in part.
 fn slowdown(took: f64, expected: f64) -> f64 {
-    if expected > 0.0 { took / expected } else { 1.0 }
+    if expected <= 0.0 {
+        return 1.0;
+    }
+
+    let measured = took / expected;
+    1.0_f64.clamp(measured / VARIATION, measured)
 }
 
 fn whole(time: &StepTime) -> f64 {
@@ -223,4 +231,19 @@ fn part(done: u64, of: u64) -> f64 {
 
 fn seconds(from: Timestamp, to: Timestamp) -> f64 {
     to.duration_since(from).as_secs_f64().max(0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Three equal rounds on real nodes took 127, 59 and 52 s, and the forecast for the first was 51 s.
+    #[test]
+    fn one_slow_round_foretells_the_next_within_a_factor_of_two_whether_or_not_it_is_slow_too() {
+        let factor = slowdown(127.0, 51.0);
+
+        for next_took in [52.0, 127.0] {
+            assert!((0.5..=2.0).contains(&(51.0 * factor / next_took)), "{factor}");
+        }
+    }
 }
