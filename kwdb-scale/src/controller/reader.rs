@@ -32,6 +32,14 @@ struct Scan {
 }
 
 impl Reader {
+    pub(super) fn knowing(finished: Arc<FinishedOperations>) -> Self {
+        Self { finished, last_scan: None }
+    }
+
+    pub(super) fn finished(&self) -> Arc<FinishedOperations> {
+        self.finished.clone()
+    }
+
     /// The journal of a finished operation is read only once.
     pub(super) async fn read_history(&mut self, cluster: &Cluster) -> Result<(History, Revision), Error> {
         cluster.check_store().await?;

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use kwdb_scale::controller::{Controller, Desired, Overview, Platform};
 use kwdb_scale::core::execute::Record;
 use kwdb_scale::core::journal::encode;
 use kwdb_scale::core::ports::{Journal, Journals, PortError};
@@ -143,4 +144,30 @@ async fn question_about_a_stop_opens_no_journal() {
 
     assert!(history.cluster.ok_to_stop(["n2"]).await.unwrap().is_yes());
     assert_eq!(history.journals.opened.lock().unwrap().len(), 0);
+}
+
+struct Unchanged;
+
+#[async_trait]
+impl Platform for Unchanged {
+    async fn desired(
+        &self,
+        overview: &Overview,
+    ) -> Result<Desired, Box<dyn std::error::Error + Send + Sync>> {
+        Ok(Desired::members(overview.hosts()))
+    }
+}
+
+#[tokio::test]
+async fn second_preview_opens_no_old_finished_journal() {
+    let history = LongHistory::with_finished_journals_numbered(102..130).await;
+    let controller = Controller::new(history.cluster.clone(), Unchanged).handle();
+    let fewer = || Desired::members(["n1", "n2", "n3"]);
+    let first = controller.preview(fewer()).await.unwrap();
+
+    history.journals.opened.lock().unwrap().clear();
+    let second = controller.preview(fewer()).await.unwrap();
+
+    assert_eq!(second.changes, first.changes);
+    assert!(!history.journals.opened.lock().unwrap().contains(&"105".to_owned()));
 }
