@@ -70,7 +70,7 @@ pub(crate) fn plan_with_apply_asks_and_applies(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "n5", "--yes"]).exit(USAGE).says(&["--apply"]);
     lab.kwscale(&["check", "scale-in", "n5", "--apply"]).exit(USAGE).says(&["use plan"]);
     lab.kwscale(&["plan", "scale-out", "n5", "--apply", "--wipe-old-data"]).exit(USAGE).says(&["--consent"]);
-    remove("n5", &[]).exit(USAGE).says(&["Remove n5", "--yes"]);
+    remove("n5", &[]).exit(USAGE).says(&["Take n5", "--yes"]);
     assert!(lab.journal_files().is_empty());
 
     remove("n5", &["--yes"]).exit(0).says(&["1. mark n5", "[4/4]"]);
