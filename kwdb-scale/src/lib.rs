@@ -260,7 +260,7 @@
 //! | `ssh` | yes | access to hosts over SSH |
 //! | `rpc` | yes | decommissioning, replica counts, draining and stopping over KWDB's admin RPC, which is faster than `kwbase` on hosts |
 //! | `sim` | no | `Cluster::simulated`, and the simulated KWDB in the module `sim` |
-//! | `mock` | no | a `mockall` mock of each port, in [`core::ports`](crate::core::ports) |
+//! | `mock` | no | a `mockall` mock of each port, in [`core::ports`] |
 
 #![deny(clippy::match_bool)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
