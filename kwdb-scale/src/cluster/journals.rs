@@ -1,7 +1,5 @@
 //! Reads the journals of a cluster.
 
-use std::sync::PoisonError;
-
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::comparison::Crash;
 use kwdb_scale_core::observation::Observation;
@@ -10,7 +8,7 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{Damaged, FinishedOperations, History, Past, Revision};
+use crate::history::{Damaged, Finished, History, Past, Revision};
 use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
@@ -44,7 +42,7 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
     pub async fn journalled(&self) -> Result<History, Error> {
-        Ok(self.with_running(self.read_history(&FinishedOperations::new()).await?).await)
+        Ok(self.with_running(self.read_history(&Finished::default()).await?).await)
     }
 
     /// Like [`journalled`](Self::journalled), but cheap enough to call in every round of a loop. It may omit
@@ -64,15 +62,12 @@ impl Cluster {
     /// in the result, so this suits a caller that holds the lock.
     pub(crate) fn read_recent_history(&self) -> BoxFuture<'_, Result<History, Error>> {
         Box::pin(async move {
-            let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
-            let known = cache().clone();
-
-            let history = History::read_recent(&*self.0.journals, RECENT_OPERATIONS, &known)
+            let history = History::read_recent(&*self.0.journals, RECENT_OPERATIONS, &self.0.finished)
                 .await
                 .map_err(journals_error)?;
             let history = self.with_last_events(history).await;
 
-            *cache() = history.finished().into();
+            self.0.finished.keep_those_of(&history);
             Ok(history)
         })
     }
@@ -104,7 +99,7 @@ impl Cluster {
     }
 
     pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
-        Ok(self.read_history(&FinishedOperations::new()).await?.only(cluster))
+        Ok(self.read_history(&Finished::default()).await?.only(cluster))
     }
 
     /// Reads the journals on which the outlook and the undo of the operation `id` depend: the newer ones, and the
@@ -122,15 +117,14 @@ impl Cluster {
             ids.retain(|other| *other >= oldest);
         }
 
-        let history =
-            History::read(journals, ids, &FinishedOperations::new()).await.map_err(journals_error)?;
+        let history = History::read(journals, ids, &Finished::default()).await.map_err(journals_error)?;
         Ok(self.with_last_events(history).await.only(cluster))
     }
 
     /// Reads one operation, and finds out whether it runs. Returns `None` if its journal is missing or empty.
     pub(crate) fn read_operation<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Past>, Error>> {
         Box::pin(async move {
-            let known = FinishedOperations::new();
+            let known = Finished::default();
             let history = History::read(&*self.0.journals, vec![id.to_owned()], &known).await;
             let history = self.with_last_events(history.map_err(journals_error)?).await;
             if let Some(journal) = history.damaged().next() {
@@ -155,10 +149,14 @@ impl Cluster {
         Ok(None)
     }
 
-    pub(crate) fn read_history<'a>(
-        &'a self,
-        known: &'a FinishedOperations,
-    ) -> BoxFuture<'a, Result<History, Error>> {
+    /// Reads all journals, and caches the finished operations, for a caller that needs them again and again.
+    pub(crate) async fn read_cached_history(&self) -> Result<History, Error> {
+        let history = self.read_history(&self.0.finished).await?;
+        self.0.finished.keep_those_of(&history);
+        Ok(history)
+    }
+
+    pub(crate) fn read_history<'a>(&'a self, known: &'a Finished) -> BoxFuture<'a, Result<History, Error>> {
         Box::pin(async move {
             let ids = self.0.journals.list().await.map_err(journals_error)?;
             let history = History::read(&*self.0.journals, ids, known).await.map_err(journals_error)?;
@@ -170,13 +168,13 @@ impl Cluster {
     pub(crate) async fn local_history(&self) -> Option<History> {
         let local = &*self.0.extras.store.as_ref()?.local;
         let ids = local.list().await.ok()?;
-        History::read(local, ids, &FinishedOperations::new()).await.ok()
+        History::read(local, ids, &Finished::default()).await.ok()
     }
 
     /// Fails if any journal has changed since `revision`. If the caller holds the lock, none can change
     /// afterwards.
     pub(crate) async fn must_have_revision(&self, revision: &Revision) -> Result<(), Error> {
-        if revision.is_that_of(&self.read_history(&revision.finished).await?) {
+        if self.read_cached_history().await?.revision() == *revision {
             return Ok(());
         }
 

@@ -8,7 +8,7 @@ pub(crate) mod journals;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -34,7 +34,7 @@ use crate::access::{Access, expected, no_journal};
 use crate::cluster::admission::Admission;
 use crate::cluster::doubted_ranges::DoubtedRanges;
 use crate::error::Error;
-use crate::history::FinishedOperations;
+use crate::history::Finished;
 use crate::history::extent::Extent;
 use crate::history::ownership::Ownership;
 use crate::history::store::Store;
@@ -90,8 +90,7 @@ pub(crate) struct Inner {
     pub(crate) last: LastStarted,
     pub(crate) admission: Admission,
     pub(crate) doubted: DoubtedRanges,
-    /// The cache of [`Cluster::recent_history`].
-    pub(crate) finished: Mutex<Arc<FinishedOperations>>,
+    pub(crate) finished: Finished,
 }
 
 impl fmt::Debug for Inner {
@@ -118,7 +117,7 @@ impl Cluster {
             last: LastStarted::default(),
             admission: Admission::default(),
             doubted: DoubtedRanges::default(),
-            finished: Mutex::default(),
+            finished: Finished::default(),
         }))
     }
 

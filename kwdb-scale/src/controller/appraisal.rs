@@ -72,10 +72,11 @@ impl Controller {
         // read.
         self.memory.watch(observation.as_ref().ok(), self.now(), &self.limits);
         let observation = observation?;
-        let (mut history, revision, history_error) = match history {
-            Ok((history, revision)) => (history, revision, None),
-            Err(error) => (History::default(), History::default().revision(), Some(error)),
+        let (mut history, history_error) = match history {
+            Ok(history) => (history, None),
+            Err(error) => (History::default(), Some(error)),
         };
+        let revision = history.revision();
         if let Some(cluster) = observation.cluster_id.known() {
             history = history.only(cluster);
             self.handle.state().cluster_id = Some(cluster.clone());

@@ -6,10 +6,8 @@ use async_trait::async_trait;
 use serde::Serialize;
 
 use super::memory::Memory;
-use super::reader::Reader;
 use super::{Controller, Decision, Desired, Fence, Handle, Limits, Overview, Platform};
 use crate::error::Error;
-use crate::history::FinishedOperations;
 use crate::review::{Review, ReviewRequest};
 
 /// What a controller would do for a list of members, if the cluster stayed as it is. Returned by [`Handle::preview`].
@@ -35,7 +33,6 @@ pub(super) struct Basis {
     limits: Limits,
     fence: Option<Arc<dyn Fence>>,
     memory: Memory,
-    finished: Arc<FinishedOperations>,
 }
 
 struct Proposal(Desired);
@@ -49,12 +46,8 @@ impl Platform for Proposal {
 
 impl Controller {
     pub(super) fn share_basis(&self) {
-        *self.handle.basis() = Basis {
-            limits: self.limits.clone(),
-            fence: self.fence.clone(),
-            memory: self.memory.clone(),
-            finished: self.reader.finished(),
-        };
+        *self.handle.basis() =
+            Basis { limits: self.limits.clone(), fence: self.fence.clone(), memory: self.memory.clone() };
     }
 }
 
@@ -76,19 +69,12 @@ impl Handle {
     /// Fails if the cluster or the journals cannot be read, and with [`Error::Spec`] for
     /// [options](Desired::options) that the controller would refuse.
     pub async fn preview(&self, desired: Desired) -> Result<Preview, Error> {
-        let Basis { limits, fence, memory, finished } = self.basis().clone();
+        let Basis { limits, fence, memory } = self.basis().clone();
         let cluster = self.newest();
-        let reader = Reader::knowing(finished);
-        let mut copy = Controller {
-            limits,
-            fence,
-            memory,
-            reader,
-            ..Controller::new(cluster.clone(), Proposal(desired))
-        };
+        let mut copy =
+            Controller { limits, fence, memory, ..Controller::new(cluster.clone(), Proposal(desired)) };
 
         let appraisal = copy.appraise().await?;
-        self.basis().finished = copy.reader.finished();
         if let Some(error) = appraisal.unknown {
             return Err(error);
         }

@@ -1,6 +1,5 @@
 //! Reads the nodes and the journals in each round, and scans the ranges only when that is needed.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,14 +13,14 @@ use super::limits::later;
 use super::memory::deaths;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{FinishedOperations, History, Revision};
+use crate::history::History;
 
 /// The time after which the ranges are scanned again, although nothing else has changed.
 const SCAN_AFTER: Duration = Duration::from_hours(1);
 
 #[derive(Default)]
 pub(super) struct Reader {
-    finished: Arc<FinishedOperations>,
+    finished_operations: usize,
     last_scan: Option<Scan>,
 }
 
@@ -32,27 +31,18 @@ struct Scan {
 }
 
 impl Reader {
-    pub(super) fn knowing(finished: Arc<FinishedOperations>) -> Self {
-        Self { finished, last_scan: None }
-    }
-
-    pub(super) fn finished(&self) -> Arc<FinishedOperations> {
-        self.finished.clone()
-    }
-
-    /// The journal of a finished operation is read only once.
-    pub(super) async fn read_history(&mut self, cluster: &Cluster) -> Result<(History, Revision), Error> {
+    pub(super) async fn read_history(&mut self, cluster: &Cluster) -> Result<History, Error> {
         cluster.check_store().await?;
-        let history = cluster.with_running(cluster.read_history(&self.finished).await?).await;
+        let history = cluster.with_running(cluster.read_cached_history().await?).await;
 
         // An operation that has finished meanwhile has moved replicas, so the cached scan of the ranges is
         // outdated.
-        let revision = history.revision();
-        if revision.finished.len() != self.finished.len() {
+        let finished = history.operations().filter(|past| past.why().is_none()).count();
+        if finished != self.finished_operations {
             self.forget_scan();
         }
-        self.finished = revision.finished.clone();
-        Ok((history, revision))
+        self.finished_operations = finished;
+        Ok(history)
     }
 
     /// Makes the next reading a complete observation.

@@ -3,6 +3,7 @@
 mod balancing;
 mod crashes;
 pub(crate) mod extent;
+mod finished;
 mod hold;
 pub(crate) mod initiator;
 mod interventions;
@@ -26,12 +27,12 @@ use kwdb_scale_core::topology::{Address, ClusterId};
 use crate::history::ownership::members_before;
 
 pub(crate) use crashes::KnownCrash;
+pub(crate) use finished::Finished;
 pub use interventions::{Asked, Intervention};
 pub(crate) use journal_id::{key_in_id, new_journal_id, plan_in_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;
 pub use past::{Past, PastStep, Resumption, Why};
-pub(crate) use read::FinishedOperations;
 pub(crate) use revision::Revision;
 pub use state::State;
 

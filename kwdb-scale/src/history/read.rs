@@ -1,27 +1,23 @@
 //! Reads a history from the journals, and adds what they do not show yet.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 
-use super::{Damaged, Entry, History, Past};
+use super::{Damaged, Entry, Finished, History, Past};
 use crate::progress::Snapshot;
-
-/// Operations whose journals can no longer change, by id.
-pub(crate) type FinishedOperations = BTreeMap<String, Arc<Past>>;
 
 impl History {
     pub(crate) async fn read(
         journals: &dyn Journals,
         ids: Vec<String>,
-        known: &FinishedOperations,
+        known: &Finished,
     ) -> Result<Self, PortError> {
         let mut entries = Vec::new();
         for id in ids.into_iter().rev() {
             let past = match known.get(&id) {
-                Some(past) => Ok(Some(past.clone())),
+                Some(past) => Ok(Some(past)),
                 None => Past::read(journals, &id).await.map(|past| past.map(Arc::new)),
             };
             match past {
@@ -49,7 +45,7 @@ impl History {
     pub(crate) async fn read_recent(
         journals: &dyn Journals,
         count: usize,
-        known: &FinishedOperations,
+        known: &Finished,
     ) -> Result<Self, PortError> {
         let recent = journals.recent(count).await?;
         let mut history = Self::read(journals, recent.clone(), known).await?;
@@ -69,14 +65,6 @@ impl History {
             history.0.sort_by(|a, b| b.id().cmp(a.id()));
         }
         Ok(history)
-    }
-
-    pub(crate) fn finished(&self) -> FinishedOperations {
-        let finished = self.0.iter().filter_map(|entry| match entry {
-            Entry::Operation(past) if past.why().is_none() => Some((past.id.clone(), past.clone())),
-            _ => None,
-        });
-        finished.collect()
     }
 
     /// Updates an operation's times from the event log, which can be newer than its journal. `last` is the

@@ -1,34 +1,18 @@
 //! Detects that journals have changed.
 
-use std::sync::Arc;
+use super::{Entry, History};
 
-use super::{Entry, FinishedOperations, History};
-
-/// The state of all journals at one time. Journals only grow, so their lengths identify it.
-#[derive(Clone, Debug)]
-pub(crate) struct Revision {
-    lengths: Vec<(String, Option<usize>)>,
-    /// The operations that need not be read again.
-    pub(crate) finished: Arc<FinishedOperations>,
-}
-
-impl Revision {
-    pub(crate) fn is_that_of(&self, history: &History) -> bool {
-        self.lengths == history.journal_lengths()
-    }
-}
+/// The id and the number of records of each journal. Journals only grow, so that identifies their state. The number is
+/// unknown for a damaged one.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Revision(Vec<(String, Option<usize>)>);
 
 impl History {
     pub(crate) fn revision(&self) -> Revision {
-        Revision { lengths: self.journal_lengths(), finished: Arc::new(self.finished()) }
-    }
-
-    /// Returns the id and the number of records of each journal. That is unknown for a damaged one.
-    fn journal_lengths(&self) -> Vec<(String, Option<usize>)> {
         let length = |entry: &Entry| match entry {
             Entry::Operation(past) => Some(past.records),
             Entry::Damaged(_) => None,
         };
-        self.0.iter().map(|entry| (entry.id().to_owned(), length(entry))).collect()
+        Revision(self.0.iter().map(|entry| (entry.id().to_owned(), length(entry))).collect())
     }
 }

@@ -16,7 +16,7 @@ use crate::cluster::journals::damage_error;
 use crate::error::Error;
 use crate::history::extent::Extent;
 use crate::history::row_evidence::add_fuller_copies;
-use crate::history::{FinishedOperations, History, Past};
+use crate::history::{Finished, History, Past};
 
 fn has_old_data(observation: &Observation, host: &HostName) -> bool {
     let Some(Fact::Known(facts)) = observation.hosts.get(host) else {
@@ -76,7 +76,7 @@ impl Cluster {
 
         let history = match extent {
             Extent::Newest => self.read_recent_history().await,
-            Extent::All => self.read_history(&FinishedOperations::new()).await,
+            Extent::All => self.read_history(&Finished::default()).await,
         };
         self.add_removed_nodes(observation, details, history.as_ref());
     }
