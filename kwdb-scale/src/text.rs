@@ -1,12 +1,27 @@
 //! Text helpers for messages.
 
+use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::topology::version::Version;
+use kwdb_scale_core::topology::{Address, HostName, StartMode};
+
+const MOST_SEEDS: usize = 5;
 
 /// Returns the goal of a plan, such as `scale-in of n4 (node 4)`.
 pub(crate) fn describe_goal(plan: &Plan) -> String {
     plan.change.summary(|node| plan.name_of(*node))
+}
+
+/// Returns the command line that starts a node on the host, and joins it to the first few `members`.
+pub(crate) fn start_command(
+    host: &KwbaseHost,
+    mode: &StartMode,
+    members: &[Address],
+    version: Option<Version>,
+) -> Option<String> {
+    let seeds = members.get(..MOST_SEEDS).unwrap_or(members);
+    host.start(mode, seeds, version).ok().map(|line| line.text())
 }
 
 /// Replaces each SQL address of a configured host in `text` with `name (address)`.
@@ -33,7 +48,6 @@ fn host_at_sql_address<'a>(address: &str, inventory: &'a Inventory) -> Option<&'
 #[cfg(test)]
 mod tests {
     use kwdb_scale_core::request::InventoryHost;
-    use kwdb_scale_core::topology::Address;
 
     use super::*;
 

@@ -15,6 +15,7 @@ use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 use crate::access::network::resolve;
 use crate::cluster::Cluster;
 use crate::spec::Resolved;
+use crate::text;
 
 impl Cluster {
     /// Compares the configuration with the cluster. A review includes these checks.
@@ -114,17 +115,13 @@ fn has_space_in_name(flag: &str) -> bool {
     flag.split('=').next().is_some_and(|name| name.contains(char::is_whitespace))
 }
 
-/// Returns the command line that starts a node on the host, and joins it to up to five members.
 fn start_command(host: &KwbaseHost, observation: &Observation) -> String {
     let members = observation.of_class(NodeClass::Member).filter_map(|node| node.address.known().cloned());
-    let join = Vec::from_iter(members.take(5));
+    let members = Vec::from_iter(members);
     let mode = observation.start_mode().known().cloned().unwrap_or(StartMode::MultiReplica);
     let version = observation.version().known().copied();
 
-    match host.start(&mode, &join, version) {
-        Ok(line) => line.text(),
-        Err(_) => "kwbase start".to_owned(),
-    }
+    text::start_command(host, &mode, &members, version).unwrap_or_else(|| "kwbase start".to_owned())
 }
 
 async fn resolve_all_names(

@@ -7,13 +7,12 @@ use kwdb_scale_core::topology::StartMode;
 use super::OutageHost;
 use crate::history::History;
 use crate::spec::Resolved;
-
-const MOST_SEEDS: usize = 5;
+use crate::text;
 
 /// Gives each stopped member that has no start command the one that the configuration describes.
 pub(super) fn add_start_commands(hosts: &mut [OutageHost], spec: &Resolved, own: &History) {
     let members = hosts.iter().filter(|host| is_member(host));
-    let join = Vec::from_iter(members.map(|host| host.address.clone()).take(MOST_SEEDS));
+    let members = Vec::from_iter(members.map(|host| host.address.clone()));
     // A guess does no harm, because KWDB refuses to start a store in another mode than its first.
     let mode =
         own.operations().next().map_or(&StartMode::MultiReplica, |past| &past.ledger().plan.start_mode);
@@ -27,7 +26,7 @@ pub(super) fn add_start_commands(hosts: &mut [OutageHost], spec: &Resolved, own:
         let Some(configured) = configured.filter(|configured| describes_process(spec, configured)) else {
             continue;
         };
-        host.start_command = configured.start(mode, &join, host.installed).ok().map(|line| line.text());
+        host.start_command = text::start_command(configured, mode, &members, host.installed);
     }
 }
 
