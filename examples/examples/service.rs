@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use kwdb_scale::{Change, Cluster, Operation, Why};
+use kwdb_scale::{Change, Cluster, Next, Operation};
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -39,11 +39,12 @@ async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
     };
     let cluster = Cluster::open(file).await?;
 
-    // First resume an operation that a restart interrupted. If it was this same change, the plan below is
+    // First resume an operation that a restart has interrupted. If it was this same change, the plan below is
     // empty.
-    let interrupted = cluster.unfinished().await?.into_iter().find(|it| it.why() == Why::Interrupted);
-    if let Some(interrupted) = interrupted {
-        stream_events(file, interrupted.resume().await?).await?;
+    for unfinished in cluster.unfinished().await? {
+        if unfinished.next() == Next::ResumeAfter(Duration::ZERO) {
+            stream_events(file, unfinished.resume().await?).await?;
+        }
     }
 
     let plan = cluster.plan_within(change, Duration::from_secs(300)).await?;

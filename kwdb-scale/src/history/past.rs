@@ -16,7 +16,8 @@ use super::state::State;
 use crate::progress::Snapshot;
 use crate::text;
 
-/// The reason why an operation has not ended.
+/// The reason why an operation has not ended. To show an operation, use its [`State`]. To act on it, use its
+/// [`Next`](crate::Next).
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

@@ -16,15 +16,16 @@ use crate::next::Next;
 impl Cluster {
     /// Lists the interrupted and stopped operations, newest first. Call it when your service starts.
     ///
-    /// [Running](Self::running) and refused operations are not listed. Use [`Unfinished::why`] to distinguish
-    /// an operation that a person paused from one that was interrupted.
+    /// [Running](Self::running) and refused operations are not listed. [`Unfinished::next`] says what to do with
+    /// each, and [`supervise`](Self::supervise) does that for you.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
-    /// use kwdb_scale::Why;
+    /// use kwdb_scale::Next;
     ///
     /// for operation in cluster.unfinished().await? {
-    ///     if operation.why() == Why::Interrupted {
+    ///     if let Next::ResumeAfter(delay) = operation.next() {
+    ///         tokio::time::sleep(delay).await;
     ///         operation.resume().await?;
     ///         break;                                  // one at a time
     ///     }
