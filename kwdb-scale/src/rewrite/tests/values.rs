@@ -275,12 +275,16 @@ async fn lost_update_of_a_tag_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replicas_that_each_lack_rows_of_the_other_are_refused() {
+async fn replicas_that_each_lack_rows_of_the_other_are_filled_only_on_trust() {
     let site = Site::new().await;
+    let whole = site.contents();
     site.lose(N2, |device, at| device == 1 && at == NEWEST);
     site.lose(N3, |device, at| device == 1 && at == NEWEST - 1);
 
     site.assert_refused(DoubtKind::Crosswise).await;
+
+    assert_eq!(site.rewrite_trusting(&[N2, N3]).await.outcome, RewriteOutcome::Equal);
+    assert_eq!(site.contents(), whole);
 }
 
 #[tokio::test(start_paused = true)]

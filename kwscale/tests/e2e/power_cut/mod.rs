@@ -39,7 +39,7 @@ pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
     if case.real.is_some() {
         rows.extend(site.cure_under_a_writer());
     } else {
-        site.cure();
+        site.cure(&MEMBERS);
     }
     site.assert_every_replica_has(&rows);
 
@@ -63,7 +63,7 @@ pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
     site.lab.kwscale(&["show", &plan]).exit(0).says(&["[replica-rows]", "node 3"]);
     site.lab.kwscale(&["apply", &plan, "--yes"]).exit(SHORT_REPLICA);
 
-    site.cure();
+    site.cure(&["n1", "n3", "n4"]);
     site.assert_every_replica_has(&rows);
     site.lab.lab_command("add", &[]);
     site.lab.change(&["scale-out", "n5"]);
@@ -295,12 +295,20 @@ impl<'a> Site<'a> {
         // These readings are dated after the cut.
         let first = 2000 * PARTITION;
         let written = AtomicU64::new(first);
-        self.while_writing(&written, || self.cure());
+        self.while_writing(&written, || self.cure(&MEMBERS));
         first..written.into_inner()
     }
 
-    fn cure(&self) {
-        self.lab.kwscale(&["rewrite-rows", "--yes"]).exit(0).says(&["DELETE", "its replicas are equal"]);
+    fn cure(&self, members: &[&str]) {
+        let mut rewrite = self.lab.kwscale(&["rewrite-rows", "--yes"]);
+
+        // A real cut can lose other inserts on each node. The case later tests that no trusted row was false.
+        if self.case.real.is_some() && rewrite.code == Some(SHORT_REPLICA) {
+            rewrite.says(&["nothing was written", "each of two replicas has rows that the other lacks"]);
+            rewrite = self.lab.kwscale(&["rewrite-rows", "--yes", "--trust", &members.join(",")]);
+        }
+        rewrite.exit(0).says(&["DELETE", "its replicas are equal"]);
+
         self.follow_manual("ts_consider_rebalance.enabled = true").exit(0);
         self.assert_setting_is_restored();
     }
