@@ -10,7 +10,7 @@ use crate::cli::{EventsArg, Global, RunArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
 use crate::screen::next_steps::NextSteps;
-use crate::screen::outcome::{self, exit_of};
+use crate::screen::outcome;
 use crate::screen::progress::describe_means;
 use crate::screen::suggested_commands::{command, command_in};
 use crate::screen::{history, unwatched};
@@ -63,7 +63,8 @@ pub(crate) async fn follow_undo(
     let End::Stopped(stopped) = &end else { return Ok(()) };
 
     let lines = NextSteps::new(global, journal, &undo.ledger().plan, &outlook).lines();
-    Err(Failure::new(exit_of(&end), format!("the undo stopped: {}{lines}", stopped.message)))
+    let exit = outcome::exit_of_operation(&undo.ledger(), &end);
+    Err(Failure::new(exit, format!("the undo stopped: {}{lines}", stopped.message)))
 }
 
 /// Shows the progress of an operation until it ends. Stops it on Ctrl-C, and pauses it at `until`. Returns

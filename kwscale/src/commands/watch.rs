@@ -8,7 +8,7 @@ use crate::failure::{Exit, Failure};
 use crate::open::open_with;
 use crate::screen::history::{describe_running, short_replicas};
 use crate::screen::operations::Overview;
-use crate::screen::outcome::{self, exit_of};
+use crate::screen::outcome;
 use crate::screen::progress;
 use crate::terminal::Ui;
 
@@ -64,8 +64,12 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
 
     let seen_end = followed.as_ref().and_then(|snapshot| snapshot.end.as_ref());
     let recorded_end = past.and_then(|past| past.ledger().ended.as_ref());
-    // Without either, the operation's process died before it recorded a result.
-    let exit = seen_end.or(recorded_end).map_or(Exit::Stopped, exit_of);
+    let exit = match (seen_end.or(recorded_end), past) {
+        (Some(end), Some(past)) => outcome::exit_of_operation(past.ledger(), end),
+        (Some(end), None) => outcome::exit_without_journal(end),
+        // The operation's process died before it recorded a result.
+        (None, _) => Exit::Stopped,
+    };
 
     match (past, &followed) {
         _ if args.events.is_some() => print_exit_event(ui, exit, followed.as_ref()),

@@ -111,12 +111,16 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A repair that is done still needs a person if its rows are not proven.
 pub(crate) fn exit_of_operation(ledger: &Ledger, end: &End) -> Exit {
-    if matches!(end, End::Done(_)) && ledger.are_rows_unproven() { Exit::NeedsPerson } else { exit_of(end) }
+    match end {
+        End::Done(_) if ledger.are_rows_unproven() => Exit::NeedsPerson,
+        // A script would resume it, and each further mark can cost live replicas.
+        End::Stopped(_) if ledger.has_guard_given_up() => Exit::NeedsPerson,
+        _ => exit_without_journal(end),
+    }
 }
 
-pub(crate) fn exit_of(end: &End) -> Exit {
+pub(crate) fn exit_without_journal(end: &End) -> Exit {
     match end {
         End::Done(_) | End::Undone(_) => Exit::Done,
         // The operation was refused or has yielded, so there is nothing to resume.
@@ -233,6 +237,7 @@ pub(crate) fn stop_causes<'a>(
 
 #[cfg(test)]
 mod tests {
+    use kwdb_scale::core::execute::{Act, ActResult, Record};
     use kwdb_scale::{Cure, Outlook};
 
     use super::*;
@@ -311,6 +316,7 @@ mod tests {
     #[test]
     fn maps_each_operation_result_to_its_exit_code() {
         use StopReason as Why;
+        let ledger = replayed_journal("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let stopped = |reason| {
             End::Stopped(Stopped { reason, message: String::new(), evidence: Vec::new(), next: Vec::new() })
         };
@@ -326,7 +332,28 @@ mod tests {
             (stopped(Why::Recommissioned), Exit::NeedsPerson),
             (stopped(Why::ActFailed), Exit::NeedsPerson),
         ] {
-            assert_eq!(exit_of(&end), exit, "{end:?}");
+            assert_eq!(exit_of_operation(&ledger, &end), exit, "{end:?}");
         }
+    }
+
+    fn exit_after_the_guard_has_acted(times: usize) -> Exit {
+        let mut ledger = replayed_journal("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
+        let step = ledger.cursor;
+        let mark = Act::Mark { nodes: vec![NodeId(6)] };
+        let recommission = Act::Recommission { nodes: vec![NodeId(6)] };
+        for act in [mark, recommission].into_iter().cycle().take(2 * times) {
+            ledger.apply(&Record::Intent { step, act }).unwrap();
+            ledger.apply(&Record::Outcome { step, result: ActResult::Done(String::new()) }).unwrap();
+        }
+
+        let end = stop_of(&ledger, StopReason::GateClosed, "n3 has failed", Vec::new());
+        ledger.apply(&Record::Ended { end: end.clone() }).unwrap();
+        exit_of_operation(&ledger, &end)
+    }
+
+    #[test]
+    fn exit_code_invites_no_resume_once_the_guard_has_given_up() {
+        assert_eq!(exit_after_the_guard_has_acted(2), Exit::Stopped);
+        assert_eq!(exit_after_the_guard_has_acted(3), Exit::NeedsPerson);
     }
 }

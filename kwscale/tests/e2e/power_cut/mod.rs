@@ -62,6 +62,7 @@ pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
     let plan = site.lab.plan(&["replace", "n2", "--with", "n4", "--gone"]);
     site.lab.kwscale(&["show", &plan]).exit(0).says(&["[replica-rows]", "node 3"]);
     site.lab.kwscale(&["apply", &plan, "--yes"]).exit(SHORT_REPLICA);
+    site.lab.kwscale(&["watch"]).exit(SHORT_REPLICA);
 
     site.cure(&["n1", "n3", "n4"]);
     site.assert_every_replica_has(&rows);
