@@ -106,7 +106,7 @@ fn decode_line(line: usize, text: &str) -> Result<JournalRecord, CodecError> {
         return Err(CodecError::Schema { line, schema });
     }
 
-    let text = canonical::to_string(&value).map_err(|e| damaged(e.to_string()))?;
+    let text = canonical::sort_and_serialize(&mut value).map_err(|e| damaged(e.to_string()))?;
     if checksum(&text) != sum {
         return Err(damaged("checksum differs".into()));
     }

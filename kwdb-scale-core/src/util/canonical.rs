@@ -6,9 +6,13 @@ use sha2::{Digest, Sha256};
 
 /// Serializes a value as canonical JSON.
 pub fn to_string<T: Serialize + ?Sized>(value: &T) -> Result<String, serde_json::Error> {
-    let mut value = serde_json::to_value(value)?;
+    sort_and_serialize(&mut serde_json::to_value(value)?)
+}
+
+/// Like [`to_string`], without a copy of the value.
+pub(crate) fn sort_and_serialize(value: &mut serde_json::Value) -> Result<String, serde_json::Error> {
     value.sort_all_objects();
-    serde_json::to_string(&value)
+    serde_json::to_string(value)
 }
 
 /// Returns the SHA-256 of `content` as 64 lower-case hex digits.
