@@ -274,6 +274,8 @@ pub enum Progress {
         ranges: u64,
         /// Ranges that the new nodes will have once the spread is even.
         of: u64,
+        /// Estimate of the time until the wait ends; unknown until the spread is nearly even.
+        eta: Option<SignedDuration>,
     },
     /// The operation is waiting, and data moves as expected. Sent in place of [`Waiting`](Self::Waiting).
     WaitReason {

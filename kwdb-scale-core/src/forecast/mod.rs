@@ -150,11 +150,15 @@ pub(crate) fn estimate_steps(observation: &Observation, plan: &Plan) -> Option<E
     let (steps, _) = duration::estimate(observation, plan, &moves, &amount, &measured, rate);
     let mut steps = steps.known()?.clone();
 
-    // Most copies of a join overlap the next wait, and a replacement fills its new nodes as it empties the old ones.
+    // The copies of a join are part of the next spread, and a replacement fills its new nodes as it empties the old ones.
     let is_replacement = plan.change.add.len() <= plan.change.remove.len();
+    let mut while_joining = 0.0;
     for (step, seconds) in plan.steps.iter().zip(steps.iter_mut().skip(1)) {
-        if matches!(step, Step::Join { .. }) || (is_replacement && *step == Step::AwaitBalance) {
-            seconds.moving = 0.0;
+        match step {
+            Step::Join { .. } => while_joining += std::mem::take(&mut seconds.moving),
+            Step::AwaitBalance if is_replacement => seconds.moving = 0.0,
+            Step::AwaitBalance => seconds.moving += std::mem::take(&mut while_joining),
+            _ => {}
         }
     }
 

@@ -146,7 +146,7 @@ impl Snapshot {
         }
 
         match progress {
-            Progress::Spread { ranges, of } => self.spread = Some((*ranges, *of)),
+            Progress::Spread { ranges, of, .. } => self.spread = Some((*ranges, *of)),
             Progress::StepStarted { step, of, what } => {
                 self.step = *step;
                 self.of = *of;

@@ -3,6 +3,7 @@
 mod event;
 mod filter;
 mod log;
+mod moves;
 mod overall;
 pub(crate) mod remote;
 mod replay;

@@ -5,16 +5,11 @@
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{Estimate, Ledger, Progress, StepTime};
+use kwdb_scale_core::plan::Step;
+
+use super::moves::{Count, Moves, SHORTEST_MEASUREMENT, part, seconds};
 
 const REPORT_INTERVAL: SignedDuration = SignedDuration::from_secs(2);
-/// Moves that take fewer seconds say nothing about the speed of later ones.
-const SHORTEST_MEASUREMENT: f64 = 5.0;
-/// The speed of a step is unknown until this part of its replicas has moved.
-const SMALLEST_SAMPLE: f64 = 0.02;
-/// KWDB does not balance stores that are close to the mean, so a spread may end anywhere above this part.
-const NEARLY_SPREAD: f64 = 0.85;
-/// Such a spread ends when its samples agree, within about twice this many seconds.
-const SETTLING: f64 = 16.0;
 /// A round may be slower than the next by at least this factor, because KWDB's own pace varies.
 const VARIATION: f64 = 1.5;
 /// Only the end of the operation completes it.
@@ -30,38 +25,6 @@ pub(crate) struct Overall {
     earlier_moves: (f64, f64),
     fraction: f64,
     reported_at: Option<Timestamp>,
-}
-
-/// The replicas of the current step.
-struct Moves {
-    /// The part that had moved when this run first counted them.
-    first: f64,
-    moved: f64,
-    changed_at: Timestamp,
-    is_spread: bool,
-}
-
-impl Moves {
-    fn measured(&self) -> f64 {
-        (self.moved - self.first).max(0.0)
-    }
-
-    fn is_settling(&self) -> bool {
-        self.is_spread && (NEARLY_SPREAD..1.0).contains(&self.moved)
-    }
-
-    /// Moves begin slowly and are then sped up, as the forecast knows. So the speed so far counts by how much it has seen.
-    fn seconds_left(&self, elapsed: f64, forecast: f64) -> f64 {
-        let by_forecast = (forecast * (1.0 - self.first) - elapsed).max(0.0);
-        if elapsed < SHORTEST_MEASUREMENT && self.moved < 1.0 {
-            return by_forecast;
-        }
-
-        let by_speed = elapsed * (1.0 - self.moved) / self.measured().max(SMALLEST_SAMPLE);
-        let overdue = 1.0 - forecast / elapsed.max(1.0);
-        let trust = self.measured().max(overdue);
-        (trust * by_speed + (1.0 - trust) * by_forecast).min(2.0 * by_speed)
-    }
 }
 
 struct Comparison {
@@ -86,11 +49,12 @@ impl Overall {
     /// Notes an event, and returns the report that follows it, if one is due.
     pub(crate) fn follow(&mut self, ledger: &Ledger, at: Timestamp, progress: &Progress) -> Option<Progress> {
         match *progress {
-            Progress::StepStarted { step, .. } if step != self.step => self.enter(step, times_of(ledger), at),
-            Progress::Replicas { left, of, .. } => {
-                self.note_moves(of.saturating_sub(left), of, at);
+            Progress::StepStarted { step, .. } if !self.has_entered(step) => self.enter(step, ledger, at),
+            Progress::Replicas { left, of, .. } => self.note_count(Count::Emptying { left, of }, ledger, at),
+            Progress::Spread { ranges, of, eta } => {
+                let ends = eta.and_then(|eta| at.checked_add(eta).ok());
+                self.note_count(Count::Spreading { ranges, of, ends }, ledger, at);
             }
-            Progress::Spread { ranges, of } => self.note_moves(ranges, of, at).is_spread = true,
             Progress::Comparing { counted, of, eta } => {
                 let ends = eta.and_then(|eta| at.checked_add(eta).ok());
                 self.comparison = Some(Comparison { counted: part(counted as u64, of as u64), ends });
@@ -114,33 +78,41 @@ impl Overall {
         Some(Progress::Overall { fraction: self.fraction, eta })
     }
 
-    fn enter(&mut self, step: usize, times: &[StepTime], at: Timestamp) {
+    fn has_entered(&self, step: usize) -> bool {
+        step == self.step || (self.moves.is_some() && step < self.step)
+    }
+
+    fn enter(&mut self, step: usize, ledger: &Ledger, at: Timestamp) {
         if let Some(moves) = self.moves.take()
-            && let Some(time) = times.get(self.step)
+            && let Some(time) = times_of(ledger).get(self.step)
             && f64::from(time.moving) >= SHORTEST_MEASUREMENT
         {
-            self.earlier_moves.0 += seconds(self.entered, moves.changed_at);
-            self.earlier_moves.1 += f64::from(time.moving) * (1.0 - moves.first);
+            self.earlier_moves.0 += moves.seconds_until_last_move();
+            self.earlier_moves.1 += moves.part_of(f64::from(time.moving));
         }
         self.step = step;
         self.entered = at;
         self.comparison = None;
     }
 
-    fn note_moves(&mut self, moved: u64, of: u64, at: Timestamp) -> &mut Moves {
-        let moved = part(moved, of);
-        let moves = self.moves.get_or_insert(Moves { first: moved, moved, changed_at: at, is_spread: false });
-        // The goal of a spread wavers, but that moves no replica back.
-        if moved > moves.moved || (moved < moves.moved && !moves.is_spread) {
-            moves.moved = moved;
-            moves.changed_at = at;
+    /// KWDB begins a spread while its last node joins, and a repair before the mark. So a count belongs to the next
+    /// step that waits for such moves.
+    fn note_count(&mut self, count: Count, ledger: &Ledger, at: Timestamp) {
+        let awaits_them = |step: &Step| match count {
+            Count::Emptying { .. } => matches!(step, Step::AwaitEmpty { .. } | Step::AwaitRepair { .. }),
+            Count::Spreading { .. } => *step == Step::AwaitBalance,
+        };
+        let mut steps_left = ledger.plan.steps.iter().skip(self.step.saturating_sub(1));
+        if let Some(ahead @ 1..) = steps_left.position(awaits_them) {
+            self.enter(self.step + ahead, ledger, at);
         }
-        moves
+
+        self.moves.get_or_insert(Moves::new(count, self.entered)).note(count, at);
     }
 
     /// Without a forecast, all steps weigh the same.
     fn part_done(&self, ledger: &Ledger, at: Timestamp) -> f64 {
-        let moved = self.moves.as_ref().map_or(0.0, |moves| moves.moved);
+        let moved = self.moves.as_ref().map_or(0.0, Moves::moved);
         let times = times_of(ledger);
         let Some(current) = times.get(self.step) else {
             return (self.step.saturating_sub(1) as f64 + moved) / ledger.plan.steps.len().max(1) as f64;
@@ -149,21 +121,18 @@ impl Overall {
         let other = f64::from(current.other);
         let other_done = match &self.comparison {
             Some(comparison) if self.moves.is_none() => comparison.counted * other,
-            _ => self.seconds_of_other(at).min(other),
+            _ => (other - self.seconds_of_other_left(other, at)).max(0.0),
         };
         let earlier: f64 = times.iter().take(self.step).map(whole).sum();
         let all: f64 = times.iter().map(whole).sum();
         (earlier + moved * f64::from(current.moving) + other_done) / all.max(1.0)
     }
 
-    /// Returns the seconds that the current step has spent on anything but moves.
-    fn seconds_of_other(&self, at: Timestamp) -> f64 {
+    /// Returns the seconds that the current step will still spend on anything but moves.
+    fn seconds_of_other_left(&self, forecast: f64, at: Timestamp) -> f64 {
         match &self.moves {
-            // Leases and single ranges may still move, and then the samples begin again.
-            Some(moves) if moves.is_settling() => seconds(moves.changed_at, at) / 4.0,
-            Some(moves) if moves.moved < 1.0 => 0.0,
-            Some(moves) => seconds(moves.changed_at, at),
-            None => seconds(self.entered, at),
+            Some(moves) => moves.seconds_afterwards(forecast, at),
+            None => (forecast - seconds(self.entered, at)).max(0.0),
         }
     }
 
@@ -172,33 +141,25 @@ impl Overall {
         let current = times.get(self.step)?;
         let (mut took, mut expected) = self.earlier_moves;
 
-        let has_measured =
-            expected > 0.0 || self.moves.as_ref().is_some_and(|moves| moves.measured() > SMALLEST_SAMPLE);
+        let has_measured = expected > 0.0 || self.moves.as_ref().is_some_and(Moves::has_speed);
         let are_moves_ahead = times.iter().skip(self.step).any(|time| time.moving > 0);
         if estimate.is_lower_bound && are_moves_ahead && !has_measured {
             return None;
         }
 
         let mut moving = f64::from(current.moving) * slowdown(took, expected);
-        let mut least_other = 1.0;
         if let Some(moves) = &self.moves {
-            let elapsed = seconds(self.entered, if moves.moved < 1.0 { at } else { moves.changed_at });
-            moving = moves.seconds_left(elapsed, moving);
-            if moves.is_settling() {
-                let likely = moving * (1.0 - moves.moved) / (1.0 - NEARLY_SPREAD);
-                moving = (likely - seconds(moves.changed_at, at)).max(0.0);
-                least_other = SETTLING;
-            }
+            moving = moves.seconds_left(moving, at);
 
             if f64::from(current.moving) >= SHORTEST_MEASUREMENT {
-                took += elapsed + moving;
-                expected += f64::from(current.moving) * (1.0 - moves.first);
+                took += moves.seconds_so_far(at) + moving;
+                expected += moves.part_of(f64::from(current.moving));
             }
         }
 
         let comparing = self.comparison.as_ref().and_then(|comparison| comparison.ends);
         let comparing = comparing.map_or(0.0, |ends| seconds(at, ends));
-        let other = (f64::from(current.other) - self.seconds_of_other(at)).max(comparing).max(least_other);
+        let other = self.seconds_of_other_left(f64::from(current.other), at).max(comparing).max(1.0);
 
         let later = times.iter().skip(self.step + 1);
         let later =
@@ -223,14 +184,6 @@ fn slowdown(took: f64, expected: f64) -> f64 {
 
 fn whole(time: &StepTime) -> f64 {
     f64::from(time.moving) + f64::from(time.other)
-}
-
-fn part(done: u64, of: u64) -> f64 {
-    if done >= of { 1.0 } else { done as f64 / of as f64 }
-}
-
-fn seconds(from: Timestamp, to: Timestamp) -> f64 {
-    to.duration_since(from).as_secs_f64().max(0.0)
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ impl TerminalDisplay {
                     bytes.caption = format!("{}; {text}", bytes.caption);
                 }
             }
-            Progress::Spread { ranges, of } => {
+            Progress::Spread { ranges, of, .. } => {
                 self.replicas = Some(Gauge { moved: *ranges, total: *of, caption: text });
             }
             // Data moves as expected, so the bar says more than the text of the wait.
@@ -283,9 +283,9 @@ mod tests {
                 of: 3,
                 what: "wait until the data is spread evenly, or stops moving".to_owned(),
             },
-            Progress::Spread { ranges: 7, of: 43 },
+            Progress::Spread { ranges: 7, of: 43, eta: None },
             Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
-            Progress::Spread { ranges: 41, of: 43 },
+            Progress::Spread { ranges: 41, of: 43, eta: None },
             waits("r77 to be copied to s16, for an even spread: node 1: 44 ranges 10 leases"),
         ]
     }

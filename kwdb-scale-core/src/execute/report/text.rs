@@ -113,7 +113,7 @@ fn describe_progress(progress: &Progress) -> String {
         Progress::TimeSeriesBytes { left, is_upper_bound, .. } => {
             format!("time-series: {}{}", if *is_upper_bound { "at most " } else { "" }, size(*left))
         }
-        Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
+        Progress::Spread { ranges, of, .. } => format!("{ranges} of {of} ranges on the new nodes"),
         Progress::Comparing { counted, of, eta } => {
             let eta = eta.map(|eta| format!(", {} left", about(eta))).unwrap_or_default();
             format!("comparing rows: {counted} of {of} ranges{eta}")

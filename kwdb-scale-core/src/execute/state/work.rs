@@ -109,6 +109,8 @@ pub(in crate::execute) struct Joining {
     pub blocked: BTreeMap<(HostName, Address), String>,
     pub started: Started,
     pub moves: Moves,
+    /// The number of ranges that the new nodes should get, as it was last reported.
+    pub share: Option<u64>,
 }
 
 /// A node that was started and has not appeared in the cluster. See `steps::new_nodes::started`.

@@ -10,6 +10,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::balance::counts::{Count, fill_of, read_store_counts};
 use super::balance::shares::{MOST_LISTED, least_to_most};
 use super::balance::spread;
 use super::balance::targets::{
@@ -26,7 +27,7 @@ use crate::execute::moves::copies::Copies;
 use crate::execute::state::work::Balancing;
 use crate::execute::state::{State, scan_pause};
 use crate::fact::Fact;
-use crate::policy::REBALANCE_THRESHOLD;
+use crate::policy::{Policy, REBALANCE_THRESHOLD};
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::util::time::later;
@@ -42,6 +43,9 @@ const LEASE_TOLERANCE: f64 = 5.0;
 /// The time without progress after which a spread that is nearly even has settled. For any other, the copies
 /// are watched from then on.
 const SETTLES_AFTER: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
+/// A spread that is nearly even either settles, or improves and then needs its samples. An estimate of its time left
+/// adds this much, to lie between the two.
+const MAY_GO_ON: SignedDuration = SignedDuration::from_secs(14);
 
 /// Returns a poll of the stores' counts. It also lists all ranges if the step has asked for that, watches
 /// copies after a stall, or is due for a new round of move requests.
@@ -62,14 +66,6 @@ pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look
     let mut look = poll_gateways(state, at, &queries, &[]);
     spread::add_queries(state, work, at, &mut look);
     look
-}
-
-struct Count {
-    node: NodeId,
-    /// Display name: the node, and also the store if the node has several.
-    label: String,
-    ranges: u64,
-    leases: u64,
 }
 
 /// Nudges ranges towards the new nodes, and waits until the stores' numbers of ranges and leases are even, or
@@ -313,10 +309,17 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     if let Some(failure) = failure {
         return Verdict::Wait(format!("an even spread, but {failure}"));
     }
-    match report_spread_progress(ctx, work, &counts, &targets) {
-        Some(reason) => Verdict::Moving(reason),
-        None => Verdict::Wait(format!("an even spread ({figures})")),
-    }
+
+    let joined = ctx.state.ledger.joined.clone();
+    let new_nodes = Vec::from_iter(joined.values().copied());
+    let Some((ranges, of)) = fill_of(&new_nodes, &counts, &targets, &mut work.share) else {
+        return Verdict::Wait(format!("an even spread ({figures})"));
+    };
+
+    let until_settled = is_near.then(|| patience - idle + MAY_GO_ON);
+    let eta = if even { time_to_confirm(ctx, work) } else { until_settled };
+    ctx.notify.push(Progress::Spread { ranges, of, eta });
+    Verdict::Moving(WaitReason::Spread { nodes: joined })
 }
 
 fn end_unbalanced(ctx: &mut Ctx<'_>, cause: &str, figures: &str) -> Verdict {
@@ -330,7 +333,7 @@ fn end_unbalanced(ctx: &mut Ctx<'_>, cause: &str, figures: &str) -> Verdict {
 fn confirm_even(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<u32> {
     let now = *ctx.obs.server_time.known()?;
     let policy = ctx.state.policy();
-    let spacing = policy.sample_spacing.max(STATUS_INTERVAL);
+    let spacing = sample_spacing(policy);
     let agreeing = work.samples.add(now, spacing);
     if agreeing >= policy.samples.max(1) {
         return Some(agreeing);
@@ -339,6 +342,17 @@ fn confirm_even(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<u32> {
     let due = work.samples.next_in(now, spacing);
     ctx.wake(later(ctx.at, due));
     None
+}
+
+/// Returns the time until the last sample, if all of them find the spread even.
+fn time_to_confirm(ctx: &Ctx<'_>, work: &Balancing) -> Option<SignedDuration> {
+    let now = *ctx.obs.server_time.known()?;
+    let policy = ctx.state.policy();
+    Some(work.samples.complete_in(policy.samples, now, sample_spacing(policy)))
+}
+
+fn sample_spacing(policy: &Policy) -> SignedDuration {
+    policy.sample_spacing.max(STATUS_INTERVAL)
 }
 
 fn describe_counts(counts: &[Count]) -> String {
@@ -352,79 +366,6 @@ fn describe_counts(counts: &[Count]) -> String {
         .iter()
         .map(|count| format!("{}: {} ranges {} leases", count.label, count.ranges, count.leases));
     stores.collect::<Vec<_>>().join(", ")
-}
-
-/// Reports how many ranges the new nodes have, and how many they should get.
-#[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
-fn report_spread_progress(
-    ctx: &mut Ctx<'_>,
-    work: &mut Balancing,
-    counts: &[Count],
-    targets: &[f64],
-) -> Option<WaitReason> {
-    let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
-    let new_stores: Vec<_> =
-        counts.iter().zip(targets).filter(|(count, _)| joined.contains(&count.node)).collect();
-    let ranges: u64 = new_stores.iter().map(|(count, _)| count.ranges).sum();
-    let of = new_stores.iter().map(|(_, target)| **target).sum::<f64>().round() as u64;
-    if new_stores.is_empty() || of == 0 {
-        return None;
-    }
-
-    let of = steady_share(work.share, of, ranges);
-    work.share = Some(of);
-    ctx.notify.push(Progress::Spread { ranges, of });
-    Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
-}
-
-/// Returns the total for the progress line "30 of 80 ranges on the new nodes", where `ranges` is 30.
-///
-/// The `computed` total wavers, because a store counts a replica for a while after it has moved. So the total
-/// that was last `reported` stays, until `ranges` exceeds it or `computed` differs by more than an eighth.
-fn steady_share(reported: Option<u64>, computed: u64, ranges: u64) -> u64 {
-    match reported {
-        Some(reported) if ranges <= reported && reported.abs_diff(computed) <= reported / 8 => reported,
-        _ => computed,
-    }
-}
-
-/// Returns the counts of every store of the live members, or the reason why they are unavailable.
-fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
-    let now = match &ctx.obs.server_time {
-        Fact::Known(now) => *now,
-        Fact::Unknown(why) => return Err(why.clone()),
-    };
-    let limit = ctx.state.policy().max_status_age;
-
-    // A failed query says nothing about any one node.
-    if ctx.obs.nodes.values().all(|node| node.stores.is_empty())
-        && let Some(error) = ctx.looked.replies.iter().find_map(|reply| reply.result.as_ref().err())
-    {
-        return Err(format!("they cannot be read, as happens for a while after any node is lost ({error})"));
-    }
-
-    let mut list = Vec::new();
-    for node in ctx.obs.of_class(NodeClass::Member) {
-        if node.stores.is_empty() {
-            return Err(format!("the status of {} is unknown", name(&ctx.state.ledger, node.id)));
-        }
-        for store in node.stores.values() {
-            let mut label = name(&ctx.state.ledger, node.id);
-            if node.stores.len() > 1 {
-                label.push_str(&format!(" {}", store.id));
-            }
-
-            let is_fresh = store.status.updated_at.is_some_and(|t| now.duration_since(t) <= limit);
-            if !is_fresh {
-                return Err(format!("the status of {} is stale", store.id));
-            }
-            let Some((ranges, leases)) = store.status.range_count.zip(store.status.lease_count) else {
-                return Err(format!("the counts of {} are NULL", store.id));
-            };
-            list.push(Count { node: node.id, label, ranges, leases });
-        }
-    }
-    if list.is_empty() { Err("no live member is known".into()) } else { Ok(list) }
 }
 
 #[allow(clippy::cast_precision_loss)]
@@ -525,35 +466,5 @@ mod tests {
         let unevenness = |values: [u64; 3]| super::unevenness(values.into_iter());
         assert!(unevenness([100, 100, 40]) > unevenness([98, 98, 44]), "a move must reduce it");
         assert!(unevenness([130, 130, 70]) >= unevenness([100, 100, 40]), "equal growth must not reduce it");
-    }
-
-    /// In the progress line "68 of 76 ranges on the new nodes", 76 is their share. It must not jump about.
-    #[test]
-    fn reported_share_stays_if_the_computed_one_is_within_an_eighth() {
-        let reported = 76;
-        let computed = 83;
-        let ranges_on_new_nodes = 68;
-
-        assert_eq!(super::steady_share(Some(reported), computed, ranges_on_new_nodes), reported);
-    }
-
-    /// In the progress line "20 of 38 ranges on the new nodes", 38 is their share.
-    #[test]
-    fn reported_share_is_updated_if_it_is_off_by_more_than_an_eighth() {
-        let reported = 38;
-        let computed = 47;
-        let ranges_on_new_nodes = 20;
-
-        assert_eq!(super::steady_share(Some(reported), computed, ranges_on_new_nodes), computed);
-    }
-
-    /// The progress line must not read "78 of 76 ranges on the new nodes".
-    #[test]
-    fn reported_share_is_updated_once_the_new_nodes_exceed_it() {
-        let reported = 76;
-        let computed = 83;
-        let ranges_on_new_nodes = 78;
-
-        assert_eq!(super::steady_share(Some(reported), computed, ranges_on_new_nodes), computed);
     }
 }

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::install;
+use super::new_nodes::filling;
 use super::new_nodes::inbound;
 use super::new_nodes::restarts;
 use super::new_nodes::started::{self, find_new_node};
@@ -319,7 +320,7 @@ fn prove_membership(
     if let Some(verdict) = inbound::await_open(ctx, work, host) {
         return Err(verdict);
     }
-    require_replicated(ctx, &mut work.moves)?;
+    require_replicated(ctx, work, id)?;
     let startable = ensure_restartable(ctx, work, host, address, mode, id)?;
 
     ctx.records.push(Record::Joined { host: host.clone(), node: id });
@@ -428,9 +429,13 @@ fn require_ready(ctx: &mut Ctx<'_>, address: &Address, name: &str) -> Result<&'s
 }
 
 /// Waits until every range has its replicas, and speeds up the copies meanwhile.
-fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdict> {
+fn require_replicated(ctx: &mut Ctx<'_>, work: &mut Joining, node: NodeId) -> Result<(), Verdict> {
     let (problems, ranges_lacking_replicas) = range_problems_with_ids(ctx, count_usable_members(ctx));
     let Some(first) = problems.first() else { return Ok(()) };
+    let fill = filling::progress(ctx, work, node);
+    ctx.notify.extend(fill);
+
+    let moves = &mut work.moves;
     speed_up_replication(ctx, moves, ranges_lacking_replicas);
     stall::warn_of_failing_copies(ctx, moves.watch.copies());
 

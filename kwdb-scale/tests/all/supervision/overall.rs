@@ -89,10 +89,7 @@ async fn assert_good_estimates(members: u16, change: Change) {
         for report in reports.iter().filter(|report| report.at >= judged_from) {
             let real = end.duration_since(report.at).as_secs_f64();
             let said = report.seconds_left.unwrap();
-            // KWDB goes on trading time-series ranges near an even spread, which no count announces.
-            let is_spread_with_series = data.series > 0 && change.goal().leaving().is_empty();
-            let slack = if is_spread_with_series { 26.0 } else { 15.0 };
-            if (said - real).abs() > slack && !(real / 2.0..=real * 2.0).contains(&said) {
+            if (said - real).abs() > 15.0 && !(real / 2.0..=real * 2.0).contains(&said) {
                 misses.push(format!("{data:?}: {said} s were announced, and {real:.0} s followed"));
             }
         }
@@ -111,10 +108,25 @@ async fn time_left_of_a_scale_out_is_close() {
     assert_good_estimates(3, Change::add(["n5"])).await;
 }
 
+/// The system ranges then need five replicas, so the fifth node fills while it still joins.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn time_left_of_a_scale_out_to_five_members_is_close() {
+    assert_good_estimates(4, Change::add(["n5"])).await;
+    assert_good_estimates(3, Change::add(["n5", "n6"])).await;
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn time_left_of_a_repair_is_close() {
     assert_good_estimates(3, Change::replace(["n3"], ["n5"]).gone()).await;
+}
+
+/// Five members count until the mark, so the repair waits before it, and most replicas are replaced meanwhile.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn time_left_of_a_repair_that_waits_before_its_mark_is_close() {
+    assert_good_estimates(4, Change::replace(["n3"], ["n5"]).gone()).await;
 }
 
 #[tokio::test(start_paused = true)]

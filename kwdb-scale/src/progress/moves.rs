@@ -1,0 +1,155 @@
+//! Follows the replicas that one step moves, and estimates how long the rest of them takes.
+
+use jiff::Timestamp;
+
+/// Moves that take fewer seconds say nothing about the speed of later ones.
+pub(super) const SHORTEST_MEASUREMENT: f64 = 5.0;
+/// The speed is unknown until this part of the replicas has moved.
+const SMALLEST_SAMPLE: f64 = 0.02;
+/// By default, KWDB leaves a store alone that has this part of its share.
+const FULL_ENOUGH: f64 = 0.95;
+/// The seconds between two reports of a store, from which the counts of a spread come.
+const STATUS_INTERVAL: f64 = 10.0;
+/// The seconds for which a spread goes on after its last move: the stores report late, and several samples must agree.
+const SETTLING: f64 = 32.0;
+
+#[derive(Clone, Copy)]
+pub(super) enum Count {
+    Emptying {
+        left: u64,
+        of: u64,
+    },
+    /// The executor can tell when its wait `ends` once the spread is nearly even.
+    Spreading {
+        ranges: u64,
+        of: u64,
+        ends: Option<Timestamp>,
+    },
+}
+
+impl Count {
+    fn moved(self) -> f64 {
+        match self {
+            Self::Emptying { left, of } => part(of.saturating_sub(left), of),
+            Self::Spreading { ranges, of, .. } => (part(ranges, of) / FULL_ENOUGH).min(1.0),
+        }
+    }
+}
+
+pub(super) struct Moves {
+    last: Count,
+    /// The part that had moved when this run first counted them.
+    first: f64,
+    moved: f64,
+    entered: Timestamp,
+    /// The last count before the first move. A repair can wait for minutes until then.
+    still_at: Timestamp,
+    changed_at: Timestamp,
+}
+
+impl Moves {
+    pub(super) fn new(count: Count, entered: Timestamp) -> Self {
+        let moved = count.moved();
+        Self { last: count, first: moved, moved, entered, still_at: entered, changed_at: entered }
+    }
+
+    pub(super) fn note(&mut self, mut count: Count, at: Timestamp) {
+        // Each step of a repair counts from the replicas that it finds.
+        if let (Count::Emptying { of, .. }, Count::Emptying { of: earlier, .. }) = (&mut count, self.last) {
+            *of = earlier.max(*of);
+        }
+        self.last = count;
+
+        // The goal of a spread wavers, but that moves no replica back.
+        let moved = count.moved();
+        if moved > self.moved || (moved < self.moved && matches!(count, Count::Emptying { .. })) {
+            self.moved = moved;
+            self.changed_at = at;
+        }
+        if self.measured() == 0.0 && matches!(count, Count::Emptying { .. }) {
+            self.still_at = at;
+        }
+    }
+
+    pub(super) fn moved(&self) -> f64 {
+        self.moved
+    }
+
+    pub(super) fn has_speed(&self) -> bool {
+        self.measured() > SMALLEST_SAMPLE
+    }
+
+    fn measured(&self) -> f64 {
+        (self.moved - self.first).max(0.0)
+    }
+
+    /// Returns the seconds of a `forecast` for the whole step that earlier runs have left.
+    pub(super) fn part_of(&self, forecast: f64) -> f64 {
+        forecast * (1.0 - self.first)
+    }
+
+    pub(super) fn seconds_until_last_move(&self) -> f64 {
+        seconds(self.entered, self.changed_at)
+    }
+
+    pub(super) fn seconds_so_far(&self, at: Timestamp) -> f64 {
+        if self.moved < 1.0 { seconds(self.entered, at) } else { self.seconds_until_last_move() }
+    }
+
+    /// Returns the seconds until the last replica has moved.
+    pub(super) fn seconds_left(&self, forecast: f64, at: Timestamp) -> f64 {
+        if self.moved >= 1.0 {
+            return 0.0;
+        }
+
+        let elapsed = seconds(self.entered, at);
+        let by_forecast = (self.part_of(forecast) - elapsed).max(0.0);
+        let overdue = (elapsed - self.part_of(forecast)).max(0.0);
+        if elapsed < SHORTEST_MEASUREMENT || !self.has_speed() {
+            // Moves that have not begun in time will probably be as late again, unless none is needed.
+            let is_nearly_even = matches!(self.last, Count::Spreading { ends: Some(_), .. });
+            return if is_nearly_even { 0.0 } else { by_forecast + overdue };
+        }
+
+        // Moves begin slowly and are then sped up, as the forecast knows. So the speed counts by how much it has seen.
+        let by_speed = self.seconds_by_speed(overdue, at);
+        let trust = self.measured().max(overdue / elapsed);
+        (trust * by_speed + (1.0 - trust) * by_forecast).min(2.0 * by_speed)
+    }
+
+    fn seconds_by_speed(&self, overdue: f64, at: Timestamp) -> f64 {
+        let took = seconds(self.still_at, self.changed_at);
+        let unchanged = seconds(self.changed_at, at);
+        let for_the_rest = |took: f64| took * (1.0 - self.moved) / self.measured();
+
+        let left = match self.last {
+            // The forecast knows of pauses, such as that of a repair until the stores count as dead.
+            Count::Emptying { .. } => for_the_rest(took + unchanged.min(overdue)),
+            Count::Spreading { ends: None, .. } => {
+                let unreported = unchanged.min(STATUS_INTERVAL);
+                for_the_rest(took + unchanged - unreported) - unreported
+            }
+            // Near the end of a spread, the longer no range arrives, the fewer will.
+            Count::Spreading { ends: Some(_), .. } => for_the_rest(took) - unchanged,
+        };
+        left.max(0.0)
+    }
+
+    /// Returns the seconds that the step still needs besides its moves, for which it had this `forecast`.
+    pub(super) fn seconds_afterwards(&self, forecast: f64, at: Timestamp) -> f64 {
+        match self.last {
+            Count::Emptying { .. } if self.moved < 1.0 => forecast,
+            Count::Emptying { .. } => (forecast - seconds(self.changed_at, at)).max(0.0),
+            Count::Spreading { ends: None, .. } => forecast.max(SETTLING),
+            Count::Spreading { ends: Some(ends), .. } => seconds(at, ends),
+        }
+    }
+}
+
+pub(super) fn part(done: u64, of: u64) -> f64 {
+    if done >= of { 1.0 } else { done as f64 / of as f64 }
+}
+
+pub(super) fn seconds(from: Timestamp, to: Timestamp) -> f64 {
+    to.duration_since(from).as_secs_f64().max(0.0)
+}
