@@ -42,15 +42,15 @@ pub(super) struct Moves {
     first: f64,
     moved: f64,
     entered: Timestamp,
-    /// The last count before the first move. A repair can wait for minutes until then.
-    still_at: Timestamp,
+    /// The time and the part from which the speed is measured.
+    baseline: (Timestamp, f64),
     changed_at: Timestamp,
 }
 
 impl Moves {
     pub(super) fn new(count: Count, entered: Timestamp) -> Self {
         let moved = count.moved();
-        Self { last: count, first: moved, moved, entered, still_at: entered, changed_at: entered }
+        Self { last: count, first: moved, moved, entered, baseline: (entered, moved), changed_at: entered }
     }
 
     pub(super) fn note(&mut self, mut count: Count, at: Timestamp) {
@@ -60,14 +60,16 @@ impl Moves {
         }
         self.last = count;
 
-        // The goal of a spread wavers, but that moves no replica back.
+        // A repair can wait for minutes before its first move.
         let moved = count.moved();
+        if self.moved <= self.first && matches!(count, Count::Emptying { .. }) {
+            self.baseline = (at, moved);
+        }
+
+        // The goal of a spread wavers, but that moves no replica back.
         if moved > self.moved || (moved < self.moved && matches!(count, Count::Emptying { .. })) {
             self.moved = moved;
             self.changed_at = at;
-        }
-        if self.measured() == 0.0 && matches!(count, Count::Emptying { .. }) {
-            self.still_at = at;
         }
     }
 
@@ -80,7 +82,7 @@ impl Moves {
     }
 
     fn measured(&self) -> f64 {
-        (self.moved - self.first).max(0.0)
+        (self.moved - self.baseline.1).max(0.0)
     }
 
     /// Returns the seconds of a `forecast` for the whole step that earlier runs have left.
@@ -118,7 +120,7 @@ impl Moves {
     }
 
     fn seconds_by_speed(&self, overdue: f64, at: Timestamp) -> f64 {
-        let took = seconds(self.still_at, self.changed_at);
+        let took = seconds(self.baseline.0, self.changed_at);
         let unchanged = seconds(self.changed_at, at);
         let for_the_rest = |took: f64| took * (1.0 - self.moved) / self.measured();
 
