@@ -3,7 +3,8 @@
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-use crate::topology::version::{Capabilities, Version};
+use crate::topology::release::Capabilities;
+use crate::topology::version::Version;
 use crate::words::parse_size;
 
 /// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not
@@ -70,13 +71,13 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
         READ_ONLY | RANGE_CACHE => value == "false",
         FOLLOWER_READS => value.parse() == Ok(0.0),
         TIME_UNTIL_DEAD => equals_seconds(value, 30 * 60),
-        SYNC_PERIOD => equals_seconds(value, release.sync_period_secs),
-        TIME_BUDGET => equals_seconds(value, release.time_budget_secs),
+        SYNC_PERIOD => equals_seconds(value, release.sync_period_secs()),
+        TIME_BUDGET => equals_seconds(value, release.time_budget_secs()),
         // The value of this enumeration may be given by its name or by its number.
         LOAD_BASED => ["leases and replicas", "2"].contains(&value),
         REBALANCE_THRESHOLD => value.parse() == Ok(0.05),
         RECOVERY_RATE | REBALANCE_RATE => {
-            parse_size(value) == Some(u64::from(release.snapshot_mib_per_s) << 20)
+            parse_size(value) == Some(u64::from(release.snapshot_mib_per_s()) << 20)
         }
         _ => false,
     }

@@ -10,7 +10,7 @@ use crate::assess::{Membership, copies_series};
 use crate::comparison::series_ranges;
 use crate::observation::Observation;
 use crate::request::Request;
-use crate::topology::version::Capabilities;
+use crate::topology::release::Feature;
 
 /// The name of the check, and of the risk, that too many nodes join or leave together.
 pub(crate) const AT_ONCE_CHECK: &str = "nodes-at-once";
@@ -20,7 +20,7 @@ const WITNESSES: usize = 2;
 
 /// Returns how many nodes may join or leave together, if `change` has more than that.
 pub(super) fn exceeded_limit(obs: &Observation, change: &Membership) -> Option<usize> {
-    if !Capabilities::of(obs.version().known().copied()).counts_rows || !copies_series(obs, change) {
+    if !obs.capabilities().has(Feature::RowCounts) || !copies_series(obs, change) {
         return None;
     }
 

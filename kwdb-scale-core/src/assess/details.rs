@@ -10,6 +10,7 @@ use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
 use crate::rows::{ConnectionsRow, Query, Rows, SizeRow, StartFlagsRow, StreamRow};
+use crate::topology::release::Feature;
 use crate::topology::version::Version;
 use crate::topology::{Address, ClusterId, HostName, Locality, NodeId};
 use crate::util::port_error::PortErrorKind;
@@ -19,8 +20,6 @@ pub const UNHEARD_SEED_CHECK: &str = "seed-unheard";
 
 /// The name of the check that reports [`Configuration::rivals`].
 pub const MISSING_ID_CHECK: &str = "id-missing";
-
-const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
 const NO_REPLY: &str = "the source of facts has not answered that query";
 
@@ -105,6 +104,8 @@ pub struct Configuration {
     pub doubts: Vec<(String, String)>,
     /// The other clusters whose journals lie in the same directory.
     pub neighbours: BTreeSet<ClusterId>,
+    /// A release that this library does not know, and with whose patches changes are allowed all the same.
+    pub accepted_release: Option<Version>,
     /// `true` if it names the cluster's id.
     pub has_id: bool,
     /// The seeds that have failed, if only a host's address has led to this cluster, and nothing confirms that it
@@ -174,7 +175,7 @@ impl QueriedFacts {
             Rows::Streams(rows) => Some(rows.clone()),
             _ => None,
         });
-        if streams.known().is_none() && observation.predates(STREAMS_SINCE) {
+        if streams.known().is_none() && !observation.capabilities().has(Feature::Streams) {
             streams = Fact::Known(Vec::new());
         }
 

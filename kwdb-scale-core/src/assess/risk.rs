@@ -3,6 +3,11 @@
 use std::fmt;
 
 use super::checks::risks;
+use crate::topology::version::Version;
+
+/// Its check lowers its own refusals, because a release that has a number is accepted only by that number.
+pub(super) const UNKNOWN_RELEASE: Risk =
+    Risk { name: "version-known", harm: "the release may have faults that no check finds", lowers: &[] };
 
 /// A risk of lost rows, a false answer, a leak or a lost quorum, for which a change is refused unless its request
 /// [accepts](crate::request::Request::accepts) it. [`risks`] lists them.
@@ -18,11 +23,14 @@ pub struct Risk {
 }
 
 impl Risk {
-    /// Returns the risk with this name.
+    /// Returns the risk with this name. The number of a release, such as `V3.5`, names the risk that it is unknown.
     ///
     /// # Errors
     /// [`NotAcceptable`] if there is no such check, or if its refusals cannot be accepted.
     pub fn named(name: &str) -> Result<&'static Self, NotAcceptable> {
+        if Version::parse(name).is_ok() {
+            return Ok(&UNKNOWN_RELEASE);
+        }
         risks().iter().find(|risk| risk.name == name).ok_or_else(|| NotAcceptable { name: name.to_owned() })
     }
 
@@ -47,7 +55,11 @@ pub struct NotAcceptable {
 impl fmt::Display for NotAcceptable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = Vec::from_iter(risks().iter().map(|risk| risk.name)).join(", ");
-        write!(f, "{:?} is no risk that can be accepted; these are: {names}", self.name)
+        write!(
+            f,
+            "{:?} is no risk that can be accepted; these are: {names}, and the number of a release",
+            self.name
+        )
     }
 }
 

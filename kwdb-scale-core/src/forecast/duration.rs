@@ -39,7 +39,6 @@ use crate::plan::{Plan, Step};
 use crate::policy::{LOW_TIME_UNTIL_DEAD, REBALANCE_RATE, RECOVERY_RATE};
 use crate::request::Pace;
 use crate::topology::NodeClass;
-use crate::topology::version::Capabilities;
 use crate::words::in_words;
 
 /// Seconds for which a store's scanner waits before each replica (`KWBASE_SCAN_MAX_IDLE_TIME`).
@@ -218,8 +217,8 @@ fn seconds_by_step(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model)
     let Model { speed, balance_speed, removal_factor, until_repair, clock } = model;
     let policy = &plan.policy;
     let sampling = sampling_time(policy).as_secs_f64();
-    let release = Capabilities::of(obs.version().known().copied());
-    let expiry = f64::from(release.liveness_expiry_secs);
+    let release = obs.capabilities();
+    let expiry = f64::from(release.liveness_expiry_secs());
 
     // `clock` is the speed of the servers' clocks relative to the caller's. It is 1, except in a simulation.
     let on_servers = |moving: f64, other: f64| Seconds { moving: moving / clock, other: other / clock };

@@ -35,7 +35,8 @@ use crate::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StatementsRow,
     StoreRow, ZoneRow,
 };
-use crate::topology::version::{Capabilities, Version};
+use crate::topology::release::{Capabilities, Feature};
+use crate::topology::version::Version;
 use crate::topology::{
     Address, ClusterId, Gateway, HostName, Locality, NodeClass, NodeId, RangeId, StartMode, StoreId,
     explicit_host,
@@ -464,9 +465,9 @@ impl Observation {
         Fact::from_option(lowest, "no node is known")
     }
 
-    /// Returns `true` if a node that is up is known to run a release before this one.
-    pub(crate) fn predates(&self, release: Version) -> bool {
-        self.version().known().is_some_and(|lowest| *lowest < release)
+    /// Returns the capabilities of the lowest release among the nodes that are up.
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        Capabilities::of(self.version().known().copied())
     }
 
     /// Returns the current value of a setting, or `Known(None)` if the server does not have that setting.
@@ -483,8 +484,7 @@ impl Observation {
             return rate;
         }
 
-        let release = Capabilities::of(self.version().known().copied());
-        u64::from(release.snapshot_mib_per_s) << 20
+        u64::from(self.capabilities().snapshot_mib_per_s()) << 20
     }
 
     /// Returns the value of [`SYNC_PERIOD`] if it makes KWDB acknowledge time-series rows before another
@@ -495,7 +495,9 @@ impl Observation {
         // During an upgrade, one node with such a release is enough.
         let mut releases = self.nodes.values().filter_map(|node| node.version().known().copied());
         let is_release_unknown = self.version().known().is_none();
-        if !is_release_unknown && !releases.any(|release| Capabilities::of(Some(release)).async_consensus) {
+        if !is_release_unknown
+            && !releases.any(|release| Capabilities::of(Some(release)).has(Feature::AsyncConsensus))
+        {
             return Fact::Known(None);
         }
 

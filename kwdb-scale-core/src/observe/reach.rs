@@ -11,7 +11,7 @@ use crate::fact::Fact;
 use crate::observation::{HostMap, Node, Observation, Reach, Service};
 use crate::ports::{HostFacts, NodeLifecycle};
 use crate::request::{InventoryHost, Request};
-use crate::topology::version::Capabilities;
+use crate::topology::release::Feature;
 use crate::topology::{Address, HostName, NodeClass};
 
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ pub(super) async fn test_connections(
     awaited: &Awaited,
 ) -> Vec<Reach> {
     // Before V3.0.0 nodes have no brpc address.
-    let has_brpc = Capabilities::of(observation.version().known().copied()).brpc_addr;
+    let has_brpc = observation.capabilities().has(Feature::BrpcAddr);
     let inventory = &request.inventory;
 
     // A node that has just died counts as a member until its liveness expires. New nodes need not reach one

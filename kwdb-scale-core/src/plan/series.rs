@@ -3,7 +3,8 @@
 use super::Plan;
 use crate::assess::SERIES_DISK_CHECKS;
 use crate::topology::NodeClass;
-use crate::topology::version::{COUNTS_ROWS_SINCE, Capabilities, Version};
+use crate::topology::release::{Capabilities, Defect};
+use crate::topology::version::Version;
 
 impl Plan {
     /// Returns `true` if KWDB may be asked to move time-series ranges ahead of its own pace. That needs a
@@ -14,18 +15,20 @@ impl Plan {
         self.has_reliable_series_moves() && !lacks_room
     }
 
-    /// Returns `false` if a member is known to run a release before V3.0.1, which cannot count a replica's rows.
-    pub(crate) fn can_count_rows(&self) -> bool {
-        let members = self.fingerprint.nodes.values().filter(|node| node.class == NodeClass::Member);
-        let mut releases = members.filter_map(|node| Version::parse(node.build.known()?).ok());
-        releases.all(|release| release >= COUNTS_ROWS_SINCE)
+    /// Returns the capabilities of the lowest release that a member is known to run.
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        Capabilities::of(self.releases_of_members().flatten().min())
     }
 
-    /// Returns `true` if every member is known to run V3.2.0 or newer. A new node must have a member's
-    /// release.
+    /// Returns `true` if every member is known to move time-series ranges reliably. A new node must have a
+    /// member's release.
     pub(crate) fn has_reliable_series_moves(&self) -> bool {
+        self.releases_of_members().all(|release| release.is_some())
+            && !self.capabilities().suffers(Defect::UnreliableSeriesMoves)
+    }
+
+    fn releases_of_members(&self) -> impl Iterator<Item = Option<Version>> {
         let members = self.fingerprint.nodes.values().filter(|node| node.class == NodeClass::Member);
-        let mut releases = members.map(|node| Version::parse(node.build.known()?).ok());
-        releases.all(|release| release.is_some() && Capabilities::of(release).reliable_series_moves)
+        members.map(|node| Version::parse(node.build.known()?).ok())
     }
 }

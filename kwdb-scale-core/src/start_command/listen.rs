@@ -1,7 +1,8 @@
 //! The addresses at which a node listens, with KWDB's defaults.
 
 use super::Arguments;
-use crate::topology::version::{Capabilities, Version};
+use crate::topology::release::{Capabilities, Feature};
+use crate::topology::version::Version;
 use crate::topology::{Address, PORT, explicit_host, is_wildcard_host, join_address};
 
 pub(crate) const HTTP_PORT: u16 = 8080;
@@ -58,7 +59,9 @@ impl ListenFlags {
     /// Returns one line for each pair of flags that need the same port, which would make the start fail.
     pub(crate) fn conflicts(&self, version: Option<Version>) -> Vec<String> {
         let mut listeners = self.listeners();
-        listeners.retain(|listener| listener.flag != "--brpc-addr" || Capabilities::of(version).brpc_addr);
+        listeners.retain(|listener| {
+            listener.flag != "--brpc-addr" || Capabilities::of(version).has(Feature::BrpcAddr)
+        });
 
         let mut conflicts = Vec::new();
         while let Some(last) = listeners.pop() {

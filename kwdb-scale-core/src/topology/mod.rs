@@ -3,6 +3,7 @@
 //! These types are plain data. A node is identified by its cluster id, node id and store ids, never by its
 //! address: after a machine rejoins with a new store, two liveness rows share one address.
 
+pub mod release;
 pub mod version;
 
 use std::cmp::Ordering;

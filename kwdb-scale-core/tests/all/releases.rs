@@ -10,7 +10,8 @@ use kwdb_scale_core::policy::{TS_DEAD_REBALANCE, is_default};
 use kwdb_scale_core::rows::{Query, Rows, SettingRow};
 use kwdb_scale_core::statement;
 use kwdb_scale_core::topology::Address;
-use kwdb_scale_core::topology::version::{Capabilities, Version};
+use kwdb_scale_core::topology::release::{Capabilities, Feature};
+use kwdb_scale_core::topology::version::Version;
 
 const RELEASES: [Version; 2] = [Version::new(2, 2, 2), Version::new(3, 1, 0)];
 
@@ -49,7 +50,11 @@ fn settings_have_the_defaults_that_we_assume() {
 fn the_setting_ts_store_dead_rebalance_exists_in_the_releases_that_we_assume() {
     for release in RELEASES {
         let has_setting = recorded_settings(release).iter().any(|setting| setting.name == TS_DEAD_REBALANCE);
-        assert_eq!(has_setting, Capabilities::of(Some(release)).ts_store_dead_rebalance, "{release}");
+        assert_eq!(
+            has_setting,
+            Capabilities::of(Some(release)).has(Feature::SeriesRepairSettings),
+            "{release}"
+        );
     }
 }
 
@@ -63,7 +68,7 @@ fn liveness_lasts_as_long_as_we_assume() {
         };
         let lasts = rows[0].expiration.unwrap().duration_since(rows[0].updated_at.unwrap());
 
-        let assumed = Capabilities::of(Some(release)).liveness_expiry_secs;
+        let assumed = Capabilities::of(Some(release)).liveness_expiry_secs();
         let tolerance_secs = 0.5;
         assert!((lasts.as_secs_f64() - f64::from(assumed)).abs() < tolerance_secs, "{release}: {lasts}");
     }

@@ -27,12 +27,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::topology::version::Version;
 
 use self::args::{Args, BadFlag, CLIENT, Flag};
 use self::connect::Client;
 use self::drain::AfterDrain;
 use crate::model::Cluster;
+use kwdb_scale_core::topology::release::{Capabilities, Feature, NEWEST};
+use kwdb_scale_core::topology::version::Version;
 
 pub(crate) use start::register_flags;
 pub use start::{StartArgs, WAITING, insecure_warning, store_key};
@@ -53,7 +54,7 @@ pub struct ClientEnv {
 impl ClientEnv {
     fn release(&self, cluster: &Cluster) -> Version {
         let tag = self.build.as_deref().unwrap_or(&cluster.config().version);
-        Version::parse(tag).unwrap_or(Version::NEWEST)
+        Version::parse(tag).unwrap_or(NEWEST)
     }
 }
 
@@ -309,7 +310,7 @@ fn begin_client_command(
         return out.fail(name, &text);
     }
     // `OLDEST` is the first release whose open-source build can decommission.
-    if name == "node decommission" && release < Version::OLDEST {
+    if name == "node decommission" && !Capabilities::of(Some(release)).has(Feature::Scaling) {
         return out.fail(name, "node decommissioning feature needs an enterprise license to enable.");
     }
 

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::start_command::SharedFlags;
+use kwdb_scale_core::topology::release::{Capabilities, Feature, NEWEST};
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{Address, Locality, StartMode};
 
 use super::args::{Args, BadFlag, Flag, full_address};
 use super::{ClientEnv, Output, State, Step};
 use crate::model::{Cluster, NodeStart, Phase, Security};
-use kwdb_scale_core::topology::version::{Capabilities, Version};
 
 const FLAGS: &[Flag] = &[
     Flag::with_value("listen-addr"),
@@ -85,7 +86,7 @@ impl StartArgs {
     /// # Errors
     /// Returns the text that `kwbase` prints after `ERROR: `.
     pub fn parse(words: &[String]) -> Result<Self, String> {
-        Self::parse_as(words, Version::NEWEST)
+        Self::parse_as(words, NEWEST)
     }
 
     /// Like [`parse`](Self::parse), but as the given release does. Before V3.0.0 there is no `--brpc-addr`.
@@ -166,7 +167,7 @@ impl StartArgs {
 
 /// Fails if the release does not know `--brpc-addr`, or needs it and has no port for it.
 fn check_brpc_flag(args: &Args, mode: &StartMode, release: Version) -> Result<(), String> {
-    let has_brpc = Capabilities::of(Some(release)).brpc_addr;
+    let has_brpc = Capabilities::of(Some(release)).has(Feature::BrpcAddr);
     let address = args.get("brpc-addr").map(Address::new);
     if !has_brpc && address.is_some() {
         return Err("unknown flag: --brpc-addr".to_owned());

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::StartMode;
-use kwdb_scale_core::topology::version::{Capabilities, Version};
+use kwdb_scale_core::topology::release::{Capabilities, Feature};
+use kwdb_scale_core::topology::version::Version;
 
 use super::hosts::{START_TIMEOUT, check_requirements};
 use super::proc::{self, Output};
@@ -320,7 +321,7 @@ impl Lab {
             format!("--join={}", join.join(",")),
             "--background".to_owned(),
         ]);
-        if Capabilities::of(self.info.release).brpc_addr {
+        if Capabilities::of(self.info.release).has(Feature::BrpcAddr) {
             args.push(format!("--brpc-addr={}", host.brpc_address));
         }
         args.extend(host.extra_flags.clone());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::topology::ClusterId;
-use kwdb_scale_core::topology::version::{Capabilities, Version};
+use kwdb_scale_core::topology::release::{Capabilities, NEWEST};
 
 /// The security mode of a node or a client. The string identifies the CAs that it trusts, and is either any
 /// name or the content of a `ca.crt`. If there are several CAs, the issuer of its own certificate comes
@@ -50,7 +50,7 @@ impl Security {
     }
 }
 
-/// Configuration of a [`Cluster`](super::Cluster). The default is an insecure V3.2.1.
+/// Configuration of a [`Cluster`](super::Cluster). The default is an insecure V3.4.0.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Seed for all of the model's randomness.
@@ -80,15 +80,19 @@ pub struct Config {
 impl Config {
     /// Returns the default configuration with the build tag, periods and rates of another release.
     pub fn release(tag: &str) -> Self {
-        let capabilities = Capabilities::of(Version::parse(tag).ok());
-        let expiry = Duration::from_secs(u64::from(capabilities.liveness_expiry_secs));
+        let capabilities = Capabilities::of_build(tag);
+        let expiry = Duration::from_secs(u64::from(capabilities.liveness_expiry_secs()));
         let timings = Timings {
             liveness_expiry: expiry,
             heartbeat: expiry / 2,
-            snapshot_bytes_per_second: u64::from(capabilities.snapshot_mib_per_s) << 20,
+            snapshot_bytes_per_second: u64::from(capabilities.snapshot_mib_per_s()) << 20,
             ..Timings::default()
         };
         Self { version: tag.to_owned(), timings, ..Self::default() }
+    }
+
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        Capabilities::of_build(&self.version)
     }
 }
 
@@ -97,7 +101,7 @@ impl Default for Config {
         Self {
             seed: 1,
             cluster_id: None,
-            version: "V3.2.1".to_owned(),
+            version: NEWEST.to_string(),
             security: Security::Insecure,
             // This is 2026-11-23 12:54:00 UTC.
             base_time: Timestamp::UNIX_EPOCH + Duration::from_secs(1_795_438_440),

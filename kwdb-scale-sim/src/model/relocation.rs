@@ -1,7 +1,7 @@
 //! `relocate_range`, which moves one replica beside the replicate queue (`RelocateRange` in sql/planner.go, and
 //! `AdminRelocateRange` in kv/kvserver/replica_command.go of V3.2.1).
 
-use kwdb_scale_core::topology::version::Version;
+use kwdb_scale_core::topology::release::Defect;
 use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
 
 use super::cluster::Cluster;
@@ -26,7 +26,7 @@ impl Cluster {
         from: NodeId,
         to: NodeId,
     ) -> Result<Relocation, SqlRefusal> {
-        if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 2, 0)) {
+        if self.config.capabilities().suffers(Defect::UnreliableSeriesMoves) {
             return Err(SqlRefusal {
                 code: "42883",
                 message: "unknown function: relocate_range()".to_owned(),

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::rows::RangeKind;
-use kwdb_scale_core::topology::version::{Capabilities, Version};
 use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
 
 use super::cluster::{Cluster, Event};
@@ -245,8 +244,8 @@ impl Cluster {
 
     /// Returns the release's default snapshot rate, in bytes per second.
     fn default_snapshot_rate(&self) -> f64 {
-        let capabilities = Capabilities::of(Version::parse(&self.config.version).ok());
-        f64::from(capabilities.snapshot_mib_per_s) * f64::from(1 << 20)
+        let capabilities = self.config.capabilities();
+        f64::from(capabilities.snapshot_mib_per_s()) * f64::from(1 << 20)
     }
 
     /// Returns the number of bytes in all copies that were interrupted.

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use kwdb_scale_core::rows::{ColumnRow, RangeKind, RowCountRow};
-use kwdb_scale_core::topology::version::Version;
+use kwdb_scale_core::topology::release::Feature;
 use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
 
 use super::cluster::Cluster;
@@ -129,7 +129,7 @@ impl Cluster {
 
     /// Answers `get_range_count` for each node.
     pub(super) fn row_counts(&self, id: RangeId, nodes: &[NodeId]) -> Result<Vec<RowCountRow>, QueryError> {
-        if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 0, 1)) {
+        if !self.config.capabilities().has(Feature::RowCounts) {
             return Err(QueryError::NoSuchFunction);
         }
 

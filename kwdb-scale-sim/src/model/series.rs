@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use kwdb_scale_core::rows::{BlocksRow, Query, RangeKind};
-use kwdb_scale_core::topology::version::Version;
+use kwdb_scale_core::topology::release::Feature;
 use kwdb_scale_core::topology::{NodeId, StoreId};
 
 use super::cluster::Cluster;
@@ -107,7 +107,7 @@ impl Cluster {
     /// Answers `SHOW DISTRIBUTION FROM DATABASE`, as if the nodes had just been vacuumed.
     pub(super) fn blocks_rows(&self, database: &str) -> Result<Vec<BlocksRow>, QueryError> {
         // Older releases do not have this statement.
-        if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 1, 0)) {
+        if !self.config.capabilities().has(Feature::BlockSizes) {
             return Err(QueryError::Syntax);
         }
 

@@ -1,9 +1,9 @@
-//! Cluster settings that scaling reads, with the defaults of V3.2.1.
+//! Cluster settings that scaling reads, with the defaults of each release.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kwdb_scale_core::topology::version::{Capabilities, Version};
+use kwdb_scale_core::topology::release::{Capabilities, Feature};
 use kwdb_scale_core::words::{parse_size, size};
 
 pub(super) const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
@@ -12,8 +12,8 @@ pub(super) const RANGE_LOG_TTL: &str = "server.rangelog.ttl";
 
 /// Defaults for the release of that build tag.
 pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
-    let capabilities = Capabilities::of(Version::parse(build).ok());
-    let rate = size(u64::from(capabilities.snapshot_mib_per_s) << 20);
+    let capabilities = Capabilities::of_build(build);
+    let rate = size(u64::from(capabilities.snapshot_mib_per_s()) << 20);
 
     let mut settings: BTreeMap<String, String> = [
         ("cluster.organization", ""),
@@ -46,11 +46,11 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
     .collect();
 
-    if capabilities.ts_store_dead_rebalance {
+    if capabilities.has(Feature::SeriesRepairSettings) {
         settings.insert("kv.allocator.ts_store_dead_rebalance.enabled".to_owned(), "true".to_owned());
         settings.insert("ts.raft_log.sync_period".to_owned(), "0s".to_owned());
     }
-    if Version::parse(build).ok().is_none_or(|version| version >= Version::new(3, 1, 0)) {
+    if capabilities.has(Feature::AnyReplicaReads) {
         settings.insert(FOLLOWER_READS.to_owned(), "0".to_owned());
         settings.insert(RANGE_CACHE.to_owned(), "false".to_owned());
     }

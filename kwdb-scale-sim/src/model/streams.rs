@@ -1,7 +1,7 @@
 //! Streams. Only their names and states are simulated.
 
 use kwdb_scale_core::rows::StreamRow;
-use kwdb_scale_core::topology::version::Version;
+use kwdb_scale_core::topology::release::Feature;
 
 use super::cluster::Cluster;
 use super::types::QueryError;
@@ -20,9 +20,9 @@ impl Cluster {
     }
 
     pub(super) fn stream_rows(&self) -> Result<Vec<StreamRow>, QueryError> {
-        match Version::parse(&self.config.version) {
-            Ok(version) if version < Version::new(3, 0, 0) => Err(QueryError::NoSuchTable),
-            _ => Ok(self.streams.values().cloned().collect()),
+        if !self.config.capabilities().has(Feature::Streams) {
+            return Err(QueryError::NoSuchTable);
         }
+        Ok(self.streams.values().cloned().collect())
     }
 }

@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::host_facts::{MODE_FILE, NODE_FILE};
 use kwdb_scale_core::topology::StartMode;
-use kwdb_scale_core::topology::version::{Capabilities, Version};
+use kwdb_scale_core::topology::release::{Capabilities, Feature, NEWEST};
+use kwdb_scale_core::topology::version::Version;
 
 use crate::programs::write_program;
 
@@ -83,7 +84,7 @@ impl Standin {
             install_dir: install_dir.into(),
             kwbase: kwbase.into(),
             container: false,
-            release: Version::NEWEST,
+            release: NEWEST,
             mode: StartMode::MultiReplica,
             secure: false,
             address: address.into(),
@@ -178,7 +179,7 @@ impl Standin {
 
     /// Returns the path of the `kw-status` script and of its symlink, if the release has them.
     pub(crate) fn kw_status_link(&self) -> Option<(PathBuf, PathBuf)> {
-        if !self.capabilities().kw_status {
+        if !self.capabilities().has(Feature::PatientInstaller) {
             return None;
         }
         let dir = if self.container { "/etc/kaiwudb/script" } else { "/usr/local/kaiwudb/bin" };
@@ -197,8 +198,8 @@ impl Standin {
             .replace("@ROOT@", &root)
             .replace("@RELEASE@", &self.release.to_string())
             .replace("@PASSWORD@", self.password.as_deref().unwrap_or_default())
-            .replace("@TLS@", yes_or_no(self.capabilities().deploy_join_tls))
-            .replace("@WAITS@", yes_or_no(self.capabilities().deploy_join_waits))
+            .replace("@TLS@", yes_or_no(self.capabilities().has(Feature::DeployJoinTls)))
+            .replace("@WAITS@", yes_or_no(self.capabilities().has(Feature::PatientInstaller)))
             .replace("@LOG_BY_SUDO@", yes_or_no(self.release >= Version::new(3, 1, 0)))
             .replace("@GRACE@", &wait_after_start.to_string())
             .replace("@PAUSE@", &wait_between_checks.to_string())
@@ -245,7 +246,7 @@ impl Standin {
     fn unit(&self) -> String {
         let Self { address, port, http_port, brpc_port, user, .. } = self;
         let bin = self.at("/usr/local/kaiwudb/bin").display().to_string();
-        let brpc = if self.capabilities().brpc_addr {
+        let brpc = if self.capabilities().has(Feature::BrpcAddr) {
             format!("--brpc-addr=0.0.0.0:{brpc_port} ")
         } else {
             String::new()

@@ -56,6 +56,7 @@ impl Cluster {
         let Some(real) = self.0.access.real() else { return config };
         let spec = &real.resolved;
 
+        config.accepted_release = spec.accepted_release;
         config.has_id = spec.id.is_some();
         config.doubts.clone_from(&spec.doubts);
         // With a shared store, the folder has neither the lock nor new journals.

@@ -19,6 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{Address, ClusterId, HostName};
 use kwdb_scale_local::read_text_up_to;
 use serde::de::IgnoredAny;
@@ -95,6 +96,9 @@ pub struct AccessSpec {
     /// `journal`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+    /// A release of KWDB that this library does not know, such as `V3.5`, on which changes are allowed all the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accept_release: Option<Version>,
     /// Id of the cluster, as `kwscale status` shows it. A seed that belongs to another cluster is then
     /// skipped. By default, the first seed that answers decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,6 +9,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::secret::withhold_variable;
+use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, Locality};
 use kwdb_scale_sql::PostgresStore;
 
@@ -55,6 +56,7 @@ impl Reach {
 pub(crate) struct Resolved {
     pub(crate) file: Option<PathBuf>,
     pub(crate) label: String,
+    pub(crate) accepted_release: Option<Version>,
     pub(crate) id: Option<ClusterId>,
     pub(crate) seeds: Vec<Address>,
     /// `true` if `seeds` is configured, and `false` if it defaults to the hosts' addresses.
@@ -150,6 +152,7 @@ impl Resolved {
 
         Ok(Self {
             file: file.map(Path::to_owned),
+            accepted_release: access.accept_release,
             label: access.label.as_deref().unwrap_or("cluster").replace(char::is_control, " "),
             id: resolve_id(access).map_err(ValidationError::at(Place::Cluster))?,
             seeds,

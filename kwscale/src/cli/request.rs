@@ -161,7 +161,8 @@ pub(crate) fn names_in(list: &[String]) -> Vec<String> {
 }
 
 pub(super) fn parse_risk(text: &str) -> Result<String, NotAcceptable> {
-    Risk::named(text.trim()).map(|risk| risk.name.to_owned())
+    let name = text.trim();
+    Risk::named(name).map(|_| name.to_owned())
 }
 
 fn parse_batch(text: &str) -> Result<NonZeroU32, String> {

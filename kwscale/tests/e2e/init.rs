@@ -2,9 +2,8 @@
 
 use std::fs;
 
-use kwdb_scale_core::topology::version::Capabilities;
-
 use crate::support::{Case, REFUSED, TestLab, USAGE};
+use kwdb_scale::core::topology::release::{Capabilities, Feature};
 
 const SPEED: u32 = 40;
 
@@ -30,7 +29,7 @@ fn assert_same_host_settings_as_the_lab(case: &Case, lab: &TestLab<'_>, file: &s
     let own = read(&lab.cluster_file());
     let found = read(file);
     let mut keys = vec!["name", "listen_addr", "http_addr", "stores", "pid_file"];
-    if Capabilities::of(Some(case.release())).brpc_addr {
+    if Capabilities::of(Some(case.release())).has(Feature::BrpcAddr) {
         keys.push("brpc_addr");
     }
 

@@ -3,9 +3,10 @@
 use super::{
     Check, Input, Subject, When, addresses, authority, capacity, certificates, cluster, configuration, flags,
     free_space, gone, holders, hosts, install, localities, machine, means, members, memory, mounts, names,
-    network, notes, owner, ports, processes, ranges, rate, replica_rows, request, rounds, script, series,
-    series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
+    network, notes, owner, ports, processes, ranges, rate, releases, replica_rows, request, rounds, script,
+    series, series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
 };
+use crate::assess::risk::UNKNOWN_RELEASE;
 use crate::assess::{AT_ONCE_CHECK, Risk};
 use crate::comparison;
 use crate::observation::Mismatch;
@@ -55,6 +56,7 @@ static RISKS: &[Risk] = &[
         harm: "the data of another cluster may be deleted",
         lowers: &[Mismatch::FOREIGN_LOG_CHECK],
     },
+    UNKNOWN_RELEASE,
 ];
 
 /// Every check, in the order in which findings are listed.
@@ -93,9 +95,9 @@ static CATALOGUE: &[Check] = &[
     // Modes and releases.
     members::START_MODE,
     members::SINGLE_REPLICA_SCALE_IN,
-    members::VERSION_SUPPORTED,
-    members::VERSION_UNIFORM,
-    members::VERSION_KNOWN,
+    releases::VERSION_SUPPORTED,
+    releases::VERSION_UNIFORM,
+    releases::VERSION_KNOWN,
     // The number of remaining members.
     members::MEMBERS_REMAIN,
     zones::ZONE_NEED,

@@ -8,10 +8,8 @@ use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::Observation;
 use crate::start_command::SharedFlags;
-use crate::topology::version::Version;
+use crate::topology::release::Feature;
 use crate::topology::{NodeClass, NodeId, format_node_ids};
-
-const RAFT_STORE_SINCE: Version = Version::new(3, 0, 1);
 
 /// A reason not to start a node.
 pub(crate) enum FlagConflict {
@@ -84,12 +82,10 @@ pub(crate) fn flag_conflicts(
     let mut conflicts = Vec::new();
     conflicts.extend(max_offset_conflict(host, new_flags, &members));
     conflicts.extend(cluster_name_conflict(host, new_flags, &members));
-    if new_flags.use_raft_store
-        && let Fact::Known(version) = obs.version()
-        && version < RAFT_STORE_SINCE
-    {
+    let release = obs.capabilities();
+    if new_flags.use_raft_store && !release.has(Feature::RaftStore) {
         conflicts.push(FlagConflict::Host {
-            message: format!("host {name} would start with --use-raft-store, which {version} does not have"),
+            message: format!("host {name} would start with --use-raft-store, which {release} does not have"),
             cure: format!("remove it {}", where_to_set(host, "use_raft_store")),
         });
     }

@@ -12,7 +12,6 @@ use crate::observation::Node;
 use crate::observation::diagnosis::Adviser;
 use crate::observation::gone::is_down;
 use crate::policy::MIN_MEMBERS;
-use crate::topology::version::Version;
 use crate::topology::{Address, NodeClass, NodeId, StartMode, format_node_ids, is_wildcard_host};
 
 pub(super) const MEMBERS_KNOWN: Check = Check {
@@ -340,116 +339,6 @@ fn refuse_single_replica(cx: &Context<'_>) -> Vec<Problem> {
                  move its store, as \"A single-replica cluster\" in docs/operations.md shows")
             .retry(Retry::Never),
     ]
-}
-
-pub(super) const VERSION_SUPPORTED: Check = Check {
-    name: "version-supported",
-    what: "every live node runs V2.2.1 or newer",
-    source: "older open-source builds cannot join or decommission (cli/node.go)",
-    severities: Severities::for_changes(Severity::Refuse),
-    repair: InRepair::Refuses(Cause::Failure),
-    run: check_version_supported,
-    ..Check::DEFAULT
-};
-
-fn check_version_supported(cx: &Context<'_>) -> Vec<Problem> {
-    cx.running_nodes()
-        .filter_map(|n| Some((n, *n.version().known()?)))
-        .filter(|(_, v)| *v < Version::OLDEST)
-        .map(|(n, v)| {
-            Problem::new(format!(
-                "{} runs {v}, and the oldest that can be scaled is {}",
-                name(n),
-                Version::OLDEST
-            ))
-            .cure("upgrade the cluster first")
-            .retry(Retry::WhenFactChanges(format!("build of {}", n.id)))
-        })
-        .collect()
-}
-
-pub(super) const VERSION_UNIFORM: Check = Check {
-    name: "version-uniform",
-    what: "every live node runs the same release",
-    source: "membership does not change during an upgrade",
-    severities: Severities::for_changes(Severity::Refuse),
-    repair: InRepair::Warns,
-    run: check_version_uniform,
-    ..Check::DEFAULT
-};
-
-fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
-    let mut builds: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in cx.running_nodes() {
-        if let Some(build) = node.build.known() {
-            builds.entry(build).or_default().push(node.id.to_string());
-        }
-    }
-    if builds.len() < 2 {
-        return Vec::new();
-    }
-
-    vec![
-        Problem::new("the nodes run different releases")
-            .evidence(builds.iter().map(|(build, nodes)| format!("{build}: {}", nodes.join(", "))))
-            .cure(if cx.is_repair() {
-                "finish the upgrade after the repair"
-            } else {
-                "finish the upgrade first"
-            })
-            .retry(Retry::WhenFactChanges("builds of the nodes".to_owned())),
-    ]
-}
-
-/// Returns `true` for a build of a commit after a tag, which `git describe` names like `V3.2.1-28-ga5c90efc1`
-/// (kwbase/Makefile).
-fn is_after_tag(build: &str) -> bool {
-    let parts: Vec<&str> = build.split('-').collect();
-    parts.array_windows().any(|[count, hash]| count.parse::<u32>().is_ok() && hash.starts_with('g'))
-}
-
-fn is_known_release(version: Version, build: &str) -> bool {
-    version < Version::NEWEST || (version == Version::NEWEST && !is_after_tag(build))
-}
-
-/// For a build that this library does not know, returns `true` if it is a release that differs from the
-/// newest known one only in its patch number.
-fn is_newer_patch(build: &str) -> bool {
-    let series = |version: Version| (version.major, version.minor);
-    !is_after_tag(build)
-        && Version::parse(build).is_ok_and(|version| series(version) == series(Version::NEWEST))
-}
-
-pub(super) const VERSION_KNOWN: Check = Check {
-    name: "version-known",
-    what: "the release is known; a newer patch release is only a note",
-    source: "release table",
-    severities: Severities::for_changes(Severity::Warn),
-    run: check_version_known,
-    ..Check::DEFAULT
-};
-
-/// Reports each release that nodes run and this library does not know. A newer patch release is only a note.
-fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
-    let mut unknown: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for node in cx.running_nodes() {
-        let Some(build) = node.build.known() else { continue };
-        if !node.version().known().is_some_and(|version| is_known_release(*version, build)) {
-            unknown.entry(build).or_default().push(node.id);
-        }
-    }
-
-    unknown
-        .into_iter()
-        .map(|(build, nodes)| {
-            Problem::new(format!(
-                "this library does not know release '{build}' ({}) and treats it as {}",
-                comma_separated(nodes),
-                Version::NEWEST
-            ))
-            .note_if(is_newer_patch(build))
-        })
-        .collect()
 }
 
 pub(super) const MEMBERS_REMAIN: Check = Check {

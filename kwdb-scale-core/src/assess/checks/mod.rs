@@ -29,6 +29,7 @@ mod ports;
 mod processes;
 mod ranges;
 mod rate;
+mod releases;
 mod replica_rows;
 mod request;
 mod rounds;

@@ -9,7 +9,7 @@ use crate::assess::{Context, Retry, Severity};
 use crate::fact::Fact;
 use crate::host_facts::PortState;
 use crate::observation::{Node, Reach, Service};
-use crate::topology::version::Capabilities;
+use crate::topology::release::Feature;
 use crate::topology::{HostName, NodeClass, with_port};
 
 fn is_new(cx: &Context<'_>, host: &HostName) -> bool {
@@ -153,7 +153,7 @@ pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Vec<String> {
         }
     }
 
-    if Capabilities::of(cx.obs.version().known().copied()).brpc_addr {
+    if cx.obs.capabilities().has(Feature::BrpcAddr) {
         let members: Vec<String> = cx
             .staying
             .iter()

@@ -4,11 +4,10 @@ use super::replica_rows::causes_copies;
 use super::{Check, InRepair, Input, Problem, Severities, balances_series};
 use crate::assess::{Context, Severity};
 use crate::comparison::rule_that_keeps_duplicates;
-use crate::fact::Fact;
 use crate::observation::Node;
 use crate::policy::DEDUP_RULE;
 use crate::rows::StoreRow;
-use crate::topology::version::Capabilities;
+use crate::topology::release::Defect;
 use crate::words::SERIES_SPACE_RETURNS;
 
 pub(super) const TS_DUPLICATES: Check = Check {
@@ -48,16 +47,22 @@ pub(super) const TS_RELEASE: Check = Check {
 };
 
 fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {
-    let Fact::Known(release) = cx.obs.version() else { return Vec::new() };
-    if Capabilities::of(Some(release)).reliable_series_moves || !cx.moves_series() {
+    let release = cx.obs.capabilities();
+    if !release.suffers(Defect::UnreliableSeriesMoves) || !cx.moves_series() {
         return Vec::new();
     }
 
-    let message = format!(
+    let mut message = format!(
         "on {release}, time-series ranges move only at KWDB's own pace, and those of a dropped database \
          may never move, which stalls a removal"
     );
-    vec![Problem::new(message).cure("upgrade to V3.2.0 or newer; replace a dead node before that")]
+    if release.suffers(Defect::CopyHidesNeighbour) {
+        message.push_str(
+            "; a copy can also hide rows of other ranges on its receiver, so run status --rows afterwards",
+        );
+    }
+    let cure = format!("upgrade to {}; replace a dead node before that", release.best_upgrade());
+    vec![Problem::new(message).cure(cure)]
 }
 
 pub(super) const TS_DROPPED: Check = Check {

@@ -9,7 +9,7 @@ use crate::fact::Fact;
 use crate::host_facts::logout::Logout;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit, same_path};
 use crate::observation::{HostMap, Observation};
-use crate::topology::version::Version;
+use crate::topology::release::Defect;
 use crate::topology::{Address, HostName, NodeClass};
 
 /// Maximum number of `--join` addresses that KWDB's manual recommends.
@@ -162,11 +162,8 @@ fn check_survives_logout(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Returns `true` if nodes mount their compressed time-series data, with `sudo` unless they run as root.
-///
-/// Releases before V3.0.0 empty the directory of a segment first, so its rows are unreadable if the mount
-/// fails (kwdbts2/mmap/src/utils/compress_utils.cpp).
 pub(super) fn mounts_segments(obs: &Observation) -> bool {
-    obs.version().known().is_some_and(|version| *version < Version::new(3, 0, 0))
+    obs.capabilities().suffers(Defect::MountsSegments)
 }
 
 pub(super) const HOST_SUDO: Check = Check {

@@ -10,7 +10,7 @@ use crate::policy::{
 };
 use crate::request::{Options, Pace, Redistribution, Request};
 use crate::rows::JobRow;
-use crate::topology::version::Capabilities;
+use crate::topology::release::Defect;
 
 const JOBS_IN_MESSAGE: u32 = 3;
 
@@ -302,7 +302,7 @@ fn warn_pace_skips_series_on_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let is_hurried =
         pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
     let is_affected = cx.moves_series() && balances_series(cx.obs, cx.request);
-    let is_old = !Capabilities::of(cx.obs.version().known().copied()).reliable_series_moves;
+    let is_old = cx.obs.capabilities().suffers(Defect::UnreliableSeriesMoves);
     if !(is_hurried && is_affected && is_old) {
         return Vec::new();
     }

@@ -8,6 +8,7 @@ use crate::observation::Node;
 use crate::observation::gone::{barring_marks, time_until_dead};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::NodeClass;
+use crate::topology::release::Feature;
 
 pub(super) const NONE_UPGRADING: Check = Check {
     name: "none-upgrading",
@@ -89,10 +90,18 @@ fn warn_flag_stays(cx: &Context<'_>) -> Vec<Problem> {
              the death, and refuses online upgrades from now on",
             name(node)
         );
-        let cure = format!(
+        let mut cure = format!(
             "after the repair, run RESET CLUSTER SETTING {TIME_UNTIL_DEAD}; to end what the upgrade has set, \
              and upgrade the other nodes by restarting them in turn"
         );
+        let release = cx.obs.capabilities();
+        if !release.has(Feature::RenumberedStores) {
+            cure.push_str(&format!(
+                ", but at most to {}: {} takes neither their stores nor their nodes",
+                release.best_upgrade(),
+                Feature::RenumberedStores.since()
+            ));
+        }
         found.push(Problem::new(message).cure(cure));
     }
     found

@@ -13,7 +13,7 @@ use crate::observation::health::{needed, tolerates};
 use crate::observation::shrinking::time_to_shrink;
 use crate::observation::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 use crate::rows::{RangeKind, RangeRow};
-use crate::topology::version::Version;
+use crate::topology::release::Feature;
 use crate::topology::{Locality, NodeClass};
 
 pub(super) const ZONE_NEED: Check = Check {
@@ -352,7 +352,8 @@ fn cure_text(cure: &Cure) -> String {
 fn is_best_effort(cx: &Context<'_>, zone: &Zone) -> bool {
     let of_table = |r: &RangeRow| r.kind == RangeKind::TimeSeries && r.table_id == Some(zone.id);
     matches!(zone.object, ZoneObject::Partition(_))
-        && cx.obs.version().known().is_some_and(|version| *version >= Version::new(3, 0, 0))
+        && cx.obs.version().known().is_some()
+        && cx.obs.capabilities().has(Feature::LenientPartitions)
         && cx.obs.ranges.known().is_some_and(|ranges| ranges.iter().any(of_table))
 }
 

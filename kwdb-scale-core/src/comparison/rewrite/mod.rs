@@ -18,10 +18,7 @@ pub use self::table::{SESSION, Source, Table};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::policy::{DEDUP_RULE, RANGE_CACHE};
-use crate::topology::version::Version;
-
-/// The first release that lets a query read any replica.
-const FIRST_RELEASE: Version = Version::new(3, 1, 0);
+use crate::topology::release::Feature;
 
 /// A rate of requests, above which a range lets any replica answer.
 pub const ANY_REPLICA: &str = "0.000001";
@@ -38,7 +35,7 @@ pub(crate) enum NoRewrite {
 
 /// Returns `false` for a release whose queries read only lease holders.
 pub fn can_read_any_replica(obs: &Observation) -> bool {
-    obs.version().known().is_none_or(|version| *version >= FIRST_RELEASE)
+    obs.capabilities().has(Feature::AnyReplicaReads)
 }
 
 /// Returns `true` unless an insert would double the row that it is meant to overwrite.
@@ -58,7 +55,9 @@ impl NoRewrite {
 impl fmt::Display for NoRewrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OldRelease => write!(f, "rows can be written again only from {FIRST_RELEASE} on"),
+            Self::OldRelease => {
+                write!(f, "rows can be written again only from {} on", Feature::AnyReplicaReads.since())
+            }
             Self::KeepsDuplicates => write!(f, "writing the rows again would double them"),
         }
     }

@@ -12,7 +12,8 @@ use super::host::{KwbaseHost, Security};
 use super::validate::check_address;
 use super::{PORT, quote};
 use crate::ports::Command;
-use crate::topology::version::{Capabilities, Version};
+use crate::topology::release::{Capabilities, Feature};
+use crate::topology::version::Version;
 use crate::topology::{Address, HostName, NodeId, StartMode, explicit_host, join_address};
 
 /// Defines the shell function `run_kwbase`.
@@ -288,7 +289,7 @@ impl KwbaseHost {
     /// Returns the flags of `start` for the addresses on which the node listens, and those that it
     /// advertises.
     fn address_flags(&self, version: Option<Version>) -> Vec<String> {
-        let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc_addr_or_default());
+        let brpc = Capabilities::of(version).has(Feature::BrpcAddr).then(|| self.brpc_addr_or_default());
         let listen = match self.rpc_address() {
             Some(_) => listen_address_for_brpc(self.listen_addr.clone(), brpc.as_ref()),
             // The call above may turn a missing host into `0.0.0.0`. Here no flag names the host, so the node

@@ -12,7 +12,7 @@ use crate::hosts::command::KwbaseHost;
 use crate::hosts::probe::MayRoot;
 use crate::hosts::probe::read::Report;
 use crate::topology::HostName;
-use crate::topology::version::Version;
+use crate::topology::release::{Capabilities, Defect};
 
 /// The period in which pam_faillock counts failures.
 const REFUSAL_LASTS: Duration = Duration::from_mins(15);
@@ -89,9 +89,8 @@ pub(super) fn lacks_root(host: &KwbaseHost, report: &Report) -> bool {
     let mut stores = processes.filter(|process| process.container.is_none()).flat_map(|node| &node.stores);
     let has_relative_store = stores.any(|path| !path.starts_with('/'));
 
-    // Before V3.0.0, a node that the login starts runs `sudo mount`.
-    let version = report.build.known().and_then(|build| Version::parse(build).ok());
-    let will_mount = !host.owner.is_service() && version.is_some_and(|found| found < Version::new(3, 0, 0));
+    let mounts = |build: &String| Capabilities::of_build(build).suffers(Defect::MountsSegments);
+    let will_mount = !host.owner.is_service() && report.build.known().is_some_and(mounts);
 
     report.was_denied || has_relative_store || will_mount
 }

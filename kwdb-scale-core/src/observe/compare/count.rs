@@ -16,7 +16,7 @@ use crate::fact::Fact;
 use crate::observe::calls::{without_round_trip, yield_now};
 use crate::ports::{PortError, PortErrorKind};
 use crate::rows::{Answer, Query, RangeRow, RowCountRow, Rows};
-use crate::topology::version::COUNTS_ROWS_SINCE;
+use crate::topology::release::Feature;
 use crate::topology::{NodeId, RangeId};
 
 /// The state that outlasts the phases of a comparison.
@@ -255,7 +255,7 @@ impl<'a> Counter<'a> {
     }
 
     fn is_excused_by_release(&self, error: &PortError) -> bool {
-        error.kind() == PortErrorKind::Unsupported && self.view.obs.predates(COUNTS_ROWS_SINCE)
+        error.kind() == PortErrorKind::Unsupported && !self.view.obs.capabilities().has(Feature::RowCounts)
     }
 
     async fn fetch_unless_member_falls(

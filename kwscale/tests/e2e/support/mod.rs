@@ -13,10 +13,11 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kwdb_scale::core::topology::release::NEWEST;
+use kwdb_scale::core::topology::version::Version;
 use kwdb_scale_core::kwbase::output;
 use kwdb_scale_core::ports::Gateway;
 use kwdb_scale_core::topology::NodeId;
-use kwdb_scale_core::topology::version::Version;
 use kwdb_scale_sim::lab::LabInfo;
 
 pub(crate) use command::{Out, Running};
@@ -115,7 +116,7 @@ impl Case {
 
     /// Returns the release of the real kwbase, or the one that the simulator follows.
     pub(crate) fn release(&self) -> Version {
-        let Some(program) = &self.real else { return Version::NEWEST };
+        let Some(program) = &self.real else { return NEWEST };
         let printed = self.run(program, &["version"]).exit(0).stdout;
         Version::parse(&output::version(&printed).unwrap().build).unwrap()
     }

@@ -14,7 +14,7 @@ use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, PortState};
 use crate::observation::{Reach, Service};
-use crate::topology::version::Capabilities;
+use crate::topology::release::Feature;
 use crate::topology::{Address, HostName};
 use crate::warning::{Warning, WarningKind};
 
@@ -73,7 +73,7 @@ pub(in crate::execute) fn await_open(
 /// Reads the test connections from the members' hosts to the new node. Warns of each blocked one, and keeps
 /// it in `work.blocked` until a test finds it open.
 fn record_connections(ctx: &mut Ctx<'_>, work: &mut Joining, facts: &HostFacts) {
-    let has_brpc = Capabilities::of(ctx.obs.version().known().copied()).brpc_addr;
+    let has_brpc = ctx.obs.capabilities().has(Feature::BrpcAddr);
 
     for connection in
         facts.setup.inbound.iter().filter(|connection| has_brpc || connection.service != Service::Brpc)

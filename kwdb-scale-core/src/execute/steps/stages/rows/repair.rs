@@ -14,6 +14,7 @@ use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::journal::{Act, ActResult, Record, Stopped};
 use crate::policy::TS_REBALANCE;
 use crate::rows::Query;
+use crate::topology::release::Feature;
 use crate::warning::{Warning, WarningKind};
 
 /// Each failed write delays the repair.
@@ -27,8 +28,9 @@ pub(super) fn is_urgent(state: &State) -> bool {
 /// Returns `true` if that comes before the current step: at the start, and again if the proof is given up.
 pub(in crate::execute) fn must_switch_balancing_off(state: &State) -> bool {
     let State { ledger, comparisons, .. } = state;
-    let can_compare =
-        comparisons.are_needed() && comparisons.has_replicated_series() && ledger.plan.can_count_rows();
+    let can_compare = comparisons.are_needed()
+        && comparisons.has_replicated_series()
+        && ledger.plan.capabilities().has(Feature::RowCounts);
     let is_time = is_urgent(state) || ledger.are_rows_unproven();
     is_time && can_compare && !ledger.skips_counts() && !state.is_balancing_settled
 }
