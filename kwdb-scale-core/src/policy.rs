@@ -31,6 +31,12 @@ pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
 pub(crate) const DEDUP_RULE: &str = "ts.dedup.rule";
 /// Above this rate of requests, a query reads a random replica of a time-series range. Zero means never.
 pub const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
+/// At 0, a node keeps no log of the time-series rows that it has in memory.
+pub const WAL_LEVEL: &str = "ts.wal.wal_level";
+/// Makes a node compress its newest time-series files, into which it writes the copies that it receives.
+pub(crate) const PACK_COPIES: &str = "ts.compress.last_segment.enabled";
+/// The interval at which the nodes report to the job of a pipe.
+pub(crate) const PIPE_HEARTBEAT: &str = "ts.pipe.heartbeat.interval";
 /// Lets time-series queries take ranges from the gateway's cache.
 pub(crate) const RANGE_CACHE: &str = "sql.distsql.ts_range_cache.enabled";
 /// The uncompressed bytes a second at which time-series ranges are taken to be copied. No setting limits
@@ -57,8 +63,7 @@ pub(crate) const RATE_SETTINGS: [&str; 3] = [TIME_BUDGET, REBALANCE_RATE, RECOVE
 pub(crate) const BALANCING_OFF: [(&str, &str); 3] =
     [(REBALANCE_THRESHOLD, "1000"), (LOAD_BASED, "off"), (TS_REBALANCE, "false")];
 
-/// The settings that an observation reads in addition to [`SYNC_PERIOD`], [`READ_ONLY`], [`TIME_BUDGET`] and
-/// [`LOAD_BASED`].
+/// The settings about moves that an observation reads.
 pub const SETTINGS: [&str; 6] =
     [TS_REBALANCE, TS_DEAD_REBALANCE, TIME_UNTIL_DEAD, REBALANCE_THRESHOLD, RECOVERY_RATE, REBALANCE_RATE];
 
@@ -68,7 +73,8 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
     match name {
         TS_REBALANCE | TS_DEAD_REBALANCE => value == "true",
         DEDUP_RULE => value == "override",
-        READ_ONLY | RANGE_CACHE => value == "false",
+        READ_ONLY | RANGE_CACHE | PACK_COPIES => value == "false",
+        WAL_LEVEL => value != "0",
         FOLLOWER_READS => value.parse() == Ok(0.0),
         TIME_UNTIL_DEAD => equals_seconds(value, 30 * 60),
         SYNC_PERIOD => equals_seconds(value, release.sync_period_secs()),

@@ -59,6 +59,9 @@ pub enum Query {
     StartFlags,
     /// Every stream, from `kwdb_internal.kwdb_streams`. Releases before V3.0.0 lack that table.
     Streams,
+    /// Every pipe, from `system.kwdb_pipes`. Releases before V3.3.0 lack that table. A pipe's other options are never
+    /// read, because the address of its sink can have a password.
+    Pipes,
     /// Up to `limit` ranges with their sizes and lease holders, which costs the server two requests for each.
     /// Selects first all ranges with a learner, then `ranges`, then those with a replica on one of `stores`.
     /// The ranges of a dropped time-series database come last, unless they have a learner.
@@ -150,7 +153,7 @@ pub enum Rows {
     Settings(Vec<SettingRow>),
     /// Answer to [`Query::StartFlags`].
     StartFlags(Vec<StartFlagsRow>),
-    /// Answer to [`Query::Streams`].
+    /// Answer to [`Query::Streams`] and [`Query::Pipes`].
     Streams(Vec<StreamRow>),
     /// Answer to [`Query::Moves`].
     Moves(Vec<MoveRow>),
@@ -532,6 +535,9 @@ pub struct JobRow {
     pub description: Option<String>,
     /// The schedule that created the job, such as `scheduled_table_vacuum`. `None` if a statement did.
     pub made_by: Option<String>,
+    /// The node that runs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coordinator: Option<NodeId>,
 }
 
 /// Job types that must not run while nodes leave. `SYNC META CACHE` is the type of DDL on time-series tables,
@@ -540,6 +546,22 @@ pub struct JobRow {
 /// statistics are collected all the time.
 const BLOCKING_JOB_TYPES: [&str; 7] =
     ["SCHEMA CHANGE", "SYNC META CACHE", "IMPORT", "EXPORT", "BACKUP", "RESTORE", "REPLICA REBALANCE"];
+
+/// The other job types that we know (jobs.proto). Another node adopts such a job without harm, or the checks of
+/// streams and pipes cover it.
+const OTHER_JOB_TYPES: [&str; 11] = [
+    "AUTO CREATE STATS",
+    "COMPRESS",
+    "CREATE STATS",
+    "PIPE WATERMARK",
+    "RESTART HISTORY",
+    "RETENTION",
+    "SCHEMA CHANGE GC",
+    "SQL SCHEDULE",
+    "STATISTICS",
+    "STREAM",
+    "TS TXN",
+];
 
 /// Prefix of the names of KWDB's built-in schedules (`sql/alter_schedule.go`). They maintain time-series
 /// tables at least once an hour, with jobs that have the same type as DDL.
@@ -552,6 +574,26 @@ impl JobRow {
     pub fn hinders(&self) -> bool {
         let is_maintenance = self.made_by.as_deref().is_some_and(|name| name.starts_with(MAINTENANCE_PREFIX));
         BLOCKING_JOB_TYPES.contains(&self.job_type.as_str()) && !is_maintenance
+    }
+
+    /// Returns `true` if the stop of `nodes` may interrupt this job, and its type is unknown to this library.
+    pub fn is_unknown_on(&self, nodes: &[NodeId]) -> bool {
+        let job_type = self.job_type.as_str();
+        !BLOCKING_JOB_TYPES.contains(&job_type)
+            && !OTHER_JOB_TYPES.contains(&job_type)
+            && self.may_run_on(nodes)
+    }
+
+    /// A job that waits for a coordinator can be adopted by any node.
+    pub(crate) fn may_run_on(&self, nodes: &[NodeId]) -> bool {
+        let may_be_its_coordinator =
+            |node: &NodeId| self.coordinator.is_none_or(|coordinator| coordinator == *node);
+        self.status != "paused" && nodes.iter().any(may_be_its_coordinator)
+    }
+
+    /// Returns its type and its id, for a message.
+    pub fn label(&self) -> String {
+        format!("{} {}", text(&self.job_type), self.job_id)
     }
 
     /// Returns `true` if `CANCEL JOB` is known to end it. The jobs that create or alter a time-series table
@@ -649,22 +691,40 @@ impl StartFlagsRow {
     }
 }
 
-/// See [`Query::Streams`].
+/// See [`Query::Streams`] and [`Query::Pipes`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct StreamRow {
-    /// The name of the stream.
+    /// The name of the stream or pipe.
     pub name: String,
     /// `false` only if its status is `Disable`.
     pub is_enabled: bool,
     /// When it last stopped, if it ever did.
     pub end_time: Option<Timestamp>,
+    /// Set if it is a pipe, which pushes rows to a sink outside the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pipe: Option<Pipe>,
+}
+
+/// The facts that only a pipe has.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Pipe {
+    /// The job without which no node captures its rows.
+    pub job_id: Option<u64>,
+    /// `true` if `ignore_history` is off, so that a restarted job sends the rows since its last checkpoint.
+    pub catches_up: bool,
 }
 
 impl StreamRow {
     /// Creates a row.
     pub fn new(name: impl Into<String>, is_enabled: bool, end_time: Option<Timestamp>) -> Self {
-        Self { name: name.into(), is_enabled, end_time }
+        Self { name: name.into(), is_enabled, end_time, pipe: None }
+    }
+
+    /// Creates the row of a pipe.
+    pub fn of_pipe(name: impl Into<String>, is_enabled: bool, job_id: Option<u64>, catches_up: bool) -> Self {
+        Self { pipe: Some(Pipe { job_id, catches_up }), ..Self::new(name, is_enabled, None) }
     }
 }
 

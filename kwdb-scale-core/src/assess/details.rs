@@ -52,7 +52,7 @@ pub struct Details {
 pub struct QueriedFacts {
     /// The start flags of every node that ever joined.
     pub start_flags: Fact<Vec<StartFlagsRow>>,
-    /// Every stream.
+    /// Every stream and every pipe.
     pub streams: Fact<Vec<StreamRow>>,
     /// The uncompressed size of every store.
     pub sizes: Fact<Vec<SizeRow>>,
@@ -165,19 +165,25 @@ impl Default for QueriedFacts {
 }
 
 impl QueriedFacts {
-    pub(crate) const QUERIES: [Query; 4] =
-        [Query::StartFlags, Query::Streams, Query::Sizes, Query::Connections];
+    pub(crate) const QUERIES: [Query; 5] =
+        [Query::StartFlags, Query::Streams, Query::Pipes, Query::Sizes, Query::Connections];
 
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
         let replies: Vec<&Reply> = replies.iter().filter(|r| r.gateway == observation.gateway).collect();
 
-        let mut streams = find_answer(&replies, &Query::Streams, |rows| match rows {
-            Rows::Streams(rows) => Some(rows.clone()),
-            _ => None,
-        });
-        if streams.known().is_none() && !observation.capabilities().has(Feature::Streams) {
-            streams = Fact::Known(Vec::new());
-        }
+        let listed_if = |feature, query| {
+            let rows = find_answer(&replies, &query, |rows| match rows {
+                Rows::Streams(rows) => Some(rows.clone()),
+                _ => None,
+            });
+            let can_have_none = rows.known().is_none() && !observation.capabilities().has(feature);
+            if can_have_none { Fact::Known(Vec::new()) } else { rows }
+        };
+        let streams =
+            match (listed_if(Feature::Streams, Query::Streams), listed_if(Feature::Pipes, Query::Pipes)) {
+                (Fact::Known(streams), Fact::Known(pipes)) => Fact::Known([streams, pipes].concat()),
+                (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => Fact::Unknown(why),
+            };
 
         let start_flags = find_answer(&replies, &Query::StartFlags, |rows| match rows {
             Rows::StartFlags(rows) => Some(rows.clone()),

@@ -19,7 +19,7 @@ mod resolve;
 mod risk;
 mod rounds;
 pub mod safety;
-mod streams;
+pub(crate) mod streams;
 mod unaware;
 
 use std::collections::BTreeMap;
@@ -33,9 +33,10 @@ pub use checks::copies_series;
 pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, catalogue, risks};
 pub(crate) use checks::{
-    FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, SWITCH_STREAMS_OFF, When,
-    advise_longer_counts, advise_rewrite, balances_series, enabled_streams, enables_unit, flag_conflicts,
-    ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
+    FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, UNKNOWN_JOBS, When,
+    advise_longer_counts, advise_rewrite, balances_series, describe_unknown_jobs, enables_unit,
+    flag_conflicts, ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off,
+    switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;

@@ -235,7 +235,7 @@ pub enum StopReason {
     /// Another operation marked a node at the same time. This one has undone its changes and cannot be
     /// resumed.
     Yielded,
-    /// A stream is enabled, and the next join or stop would leave rows out of its target.
+    /// The next join or stop would leave rows out of the target of a stream, or of the sink of a pipe.
     Streams,
     /// The caller suspended the operation: balancing is off, and nodes that still hold data are
     /// recommissioned.

@@ -1,18 +1,22 @@
-//! The rows that an operation may have left out of a stream's target.
+//! The rows that an operation may have left out of a stream's target, or of a pipe's sink.
 
 use std::fmt;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::assess::streams::restart_pipe;
 use crate::rows::stream_name;
 
-/// A stream whose target may lack rows after an operation. `Display` also says what to do.
+/// A stream or a pipe whose target may lack rows after an operation. `Display` also says what to do.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct StreamGap {
     /// The name of the stream.
     pub name: String,
+    /// `true` if it is a pipe.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pipe: bool,
     /// Its state when the operation last read it.
     pub is_enabled: bool,
     /// The time from which to fill its target, by the server's clock. `None` means the creation of the
@@ -22,12 +26,23 @@ pub struct StreamGap {
 
 impl fmt::Display for StreamGap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = stream_name(&self.name);
+        if self.is_pipe {
+            // KWDB takes no earlier watermark.
+            let since = self.since.unwrap_or(Timestamp::constant(1, 0)).strftime("%Y-%m-%d %H:%M:%S");
+            let cure = restart_pipe(&name, &format!(", low_watermark='{since}'"));
+            return write!(
+                f,
+                "pipe {name} may have missed rows written from {since}+00:00; to send them again, run: {cure}"
+            );
+        }
+
         let (state, cure) = if self.is_enabled {
             ("was enabled during the change", "switch it off, and on again 15 s later")
         } else {
             ("is disabled", "switch it on")
         };
-        write!(f, "stream {} {state}: rows may be missing from ", stream_name(&self.name))?;
+        write!(f, "stream {name} {state}: rows may be missing from ")?;
         match self.since {
             Some(time) => write!(f, "{}", time.strftime("%Y-%m-%d %H:%M:%S+00:00"))?,
             None => f.write_str("its creation")?,

@@ -13,6 +13,7 @@ use crate::host_facts::{DirectoryUse, HostFacts};
 use crate::observation::gone::is_down;
 use crate::observation::health::range_health;
 use crate::observation::{Node, Observation};
+use crate::policy::WAL_LEVEL;
 use crate::topology::{NodeClass, NodeId, StartMode};
 
 /// A disk with fewer free bytes is full. A write that fails can leave up to one file's worth of space.
@@ -307,20 +308,37 @@ pub const NEEDS_EVERY_STORE: &str = "a single-replica cluster needs every store:
 pub struct Adviser {
     is_single_replica: bool,
     has_series: bool,
+    loses_rows_when_killed: bool,
 }
 
 impl Adviser {
     /// The adviser for a single-replica cluster.
-    pub const SINGLE_REPLICA: Self = Self { is_single_replica: true, has_series: false };
+    pub const SINGLE_REPLICA: Self =
+        Self { is_single_replica: true, has_series: false, loses_rows_when_killed: false };
 
     /// Creates the adviser for a cluster with this start mode, and with or without time-series tables.
     pub fn new(mode: Option<&StartMode>, has_series: bool) -> Self {
-        Self { is_single_replica: mode == Some(&StartMode::SingleReplica), has_series }
+        Self {
+            is_single_replica: mode == Some(&StartMode::SingleReplica),
+            has_series,
+            loses_rows_when_killed: false,
+        }
     }
 
     /// Creates the adviser for an observed cluster.
     pub fn of(obs: &Observation) -> Self {
-        Self::new(obs.start_mode().known(), obs.has_series())
+        let wal_level = obs.setting(WAL_LEVEL).known().copied().flatten();
+        Self::new(obs.start_mode().known(), obs.has_series()).with_wal_level(wal_level)
+    }
+
+    /// Fits the advice to the value of [`WAL_LEVEL`], if that is known.
+    #[must_use]
+    pub fn with_wal_level(self, level: Option<&str>) -> Self {
+        Self { loses_rows_when_killed: self.has_series && level == Some("0"), ..self }
+    }
+
+    pub(crate) fn loses_rows_when_killed(self) -> bool {
+        self.loses_rows_when_killed
     }
 
     /// Says what is wrong with the named nodes, and what to do.
@@ -331,13 +349,24 @@ impl Adviser {
 
     /// Says what to do with a node that has this diagnosis.
     pub fn cure(self, diagnosis: Diagnosis) -> String {
-        use Diagnosis::{Ended, HostSilent, Replaced, Restarting, Stalled, Unknown};
+        use Diagnosis::{CutOff, Ended, HostSilent, Replaced, Restarting, Stalled, Unknown};
 
         match diagnosis {
             Replaced { .. } if self.is_single_replica => {
                 "find its store, and start it on that at a free address".to_owned()
             }
             Stalled if self.is_single_replica => "if that lasts, check its disk and its load".to_owned(),
+            CutOff | Stalled | Ended if self.loses_rows_when_killed => {
+                let cure = if self.is_single_replica {
+                    "send those again from their source"
+                } else {
+                    "once it is up, restore those with rewrite-rows before any other member is killed"
+                };
+                format!(
+                    "{}; {WAL_LEVEL} is 0, so a kill loses its newest time-series rows: {cure}",
+                    diagnosis.cure()
+                )
+            }
             Unknown | HostSilent | Ended | Restarting if self.has_series => {
                 let compare =
                     if self.is_single_replica { "" } else { "run status --rows once it is up, and " };

@@ -30,6 +30,7 @@ use crate::host_facts::{AuthorityFacts, HostFacts};
 use crate::policy::{
     DEDUP_RULE, FOLLOWER_READS, LOAD_BASED, RANGE_CACHE, READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET,
 };
+use crate::policy::{PACK_COPIES, WAL_LEVEL};
 use crate::request::Inventory;
 use crate::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StatementsRow,
@@ -254,6 +255,8 @@ pub fn full_survey() -> Vec<Query> {
                     DEDUP_RULE,
                     FOLLOWER_READS,
                     RANGE_CACHE,
+                    WAL_LEVEL,
+                    PACK_COPIES,
                 ])
                 .map(str::to_owned)
                 .collect(),

@@ -24,14 +24,14 @@ pub(crate) fn without_round_trip(took: SignedDuration, round_trip: SignedDuratio
     took.saturating_sub(round_trip).max(SignedDuration::ZERO)
 }
 
-/// Returns `None` for the streams of a release that has no table of them, which is no fault of the gateway.
+/// Returns `None` for the streams or pipes of a release that has no table of them, which is no fault of the gateway.
 pub(crate) fn reply_if_supported(
     gateway: &Address,
     query: &Query,
     result: Result<Answer, PortError>,
 ) -> Option<Reply> {
     let is_unsupported = result.as_ref().is_err_and(|e| e.kind() == PortErrorKind::Unsupported);
-    if is_unsupported && *query == Query::Streams {
+    if is_unsupported && matches!(query, Query::Streams | Query::Pipes) {
         return None;
     }
 

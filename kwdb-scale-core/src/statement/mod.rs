@@ -6,8 +6,8 @@
 //!
 //! Every statement has the same form: one row with the server's clock, `LEFT JOIN`ed with the requested rows.
 //! The result therefore contains the clock even if no rows match, in which case the column `present` is NULL.
-//! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.2.1 (CockroachDB 20.1). All
-//! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings`, the
+//! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.4.0 (CockroachDB 20.1). All
+//! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings`, `system.kwdb_pipes`, the
 //! ids in `system.zones`, `information_schema`, `SHOW DISTRIBUTION`, `SHOW CREATE DATABASE` and
 //! `get_range_count`. All except [`Query::Cluster`] and [`Query::RowCounts`] require the admin role.
 //!
@@ -119,6 +119,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::StoredSettings(_) => "stored settings",
         Query::StartFlags => "start flags",
         Query::Streams => "streams",
+        Query::Pipes => "pipes",
         Query::Moves { .. } => "moving ranges",
         Query::Sizes => "sizes of stores",
         Query::Abandoned => "abandoned copies",
@@ -239,12 +240,21 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             "raw_config_sql",
             "full_config_sql",
         ],
-        Query::Jobs => {
-            &["server_time", "is_admin", "present", "job_id", "job_type", "status", "description", "made_by"]
-        }
+        Query::Jobs => &[
+            "server_time",
+            "is_admin",
+            "present",
+            "job_id",
+            "job_type",
+            "status",
+            "description",
+            "made_by",
+            "coordinator",
+        ],
         Query::Settings(_) | Query::StoredSettings(_) => &["server_time", "present", "variable", "value"],
         Query::StartFlags => &["server_time", "present", "node_id", "args"],
         Query::Streams => &["server_time", "present", "name", "status", "end_time"],
+        Query::Pipes => &["server_time", "present", "name", "status", "job_id", "ignore_history"],
     }
 }
 
@@ -308,6 +318,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         }
         Query::StartFlags => (SELECT_START_FLAGS.to_owned(), "r.node_id"),
         Query::Streams => (SELECT_STREAMS.to_owned(), "r.name"),
+        Query::Pipes => (SELECT_PIPES.to_owned(), "r.name"),
     }
 }
 
@@ -383,7 +394,7 @@ const SELECT_ZONES: &str = "\
 
 const SELECT_JOBS: &str = "\
     SELECT true AS present, job_id, COALESCE(job_type, 'UNKNOWN') AS job_type, status, description, \
-    created_by_type AS made_by \
+    created_by_type AS made_by, coordinator_id AS coordinator \
     FROM kwdb_internal.jobs \
     WHERE status NOT IN ('succeeded', 'failed', 'canceled', 'cancelled')";
 
@@ -394,6 +405,12 @@ const SELECT_START_FLAGS: &str = "\
 const SELECT_STREAMS: &str = "\
     SELECT true AS present, name, status, end_time \
     FROM kwdb_internal.kwdb_streams";
+
+/// `kwdb_internal.kwdb_pipes` does not name the job.
+const SELECT_PIPES: &str = "\
+    SELECT true AS present, name, status, NULLIF(job_id, 0) AS job_id, \
+    parameters->'options'->>'ignore_history' AS ignore_history \
+    FROM system.kwdb_pipes";
 
 /// Selects the number of replicas on each store, including learners. An empty store gets a row with 0.
 fn select_replica_counts(stores: &[StoreId]) -> String {
@@ -539,6 +556,7 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Jobs,
         Query::StartFlags,
         Query::Streams,
+        Query::Pipes,
         Query::Sizes,
         Query::Abandoned,
         Query::Statements,
@@ -642,6 +660,7 @@ pub fn parse<C: AsRef<str>>(
         }
         Query::StartFlags => Rows::StartFlags(table.parse_rows(row::parse_start_flags)?),
         Query::Streams => Rows::Streams(table.parse_rows(row::parse_stream)?),
+        Query::Pipes => Rows::Streams(table.parse_rows(row::parse_pipe)?),
         Query::Moves { .. } => Rows::Moves(table.parse_rows(row::parse_move)?),
         Query::Sizes => Rows::Sizes(table.parse_rows(row::parse_size)?),
         Query::Blocks(_) => Rows::Blocks(table.parse_rows(row::parse_blocks)?),

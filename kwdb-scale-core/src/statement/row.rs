@@ -346,6 +346,7 @@ pub(super) fn parse_job(cells: &Cells<'_>) -> Result<JobRow, StatementError> {
         status: cells.required("status")?.to_owned(),
         description: cells.non_empty_text("description").map(|statement| without_literals(&statement)),
         made_by: cells.non_empty_text("made_by"),
+        coordinator: cells.number("coordinator")?.filter(|id| *id != 0).map(NodeId),
     })
 }
 
@@ -365,6 +366,7 @@ pub(super) fn job_cells(row: &JobRow) -> Vec<Option<String>> {
         Some(row.status.clone()),
         Some(row.description.clone().unwrap_or_default()),
         row.made_by.clone(),
+        row.coordinator.map(|node| node.0.to_string()),
     ]
 }
 
@@ -443,7 +445,21 @@ pub(super) fn parse_stream(cells: &Cells<'_>) -> Result<StreamRow, StatementErro
     Ok(StreamRow::new(cells.required("name")?, is_enabled, cells.timestamp("end_time")?))
 }
 
+pub(super) fn parse_pipe(cells: &Cells<'_>) -> Result<StreamRow, StatementError> {
+    let is_enabled = cells.text("status") != Some("Disable");
+    let catches_up = cells.text("ignore_history") == Some("off");
+    Ok(StreamRow::of_pipe(cells.required("name")?, is_enabled, cells.number("job_id")?, catches_up))
+}
+
 pub(super) fn stream_cells(row: &StreamRow) -> Vec<Option<String>> {
     let status = if row.is_enabled { "Enable" } else { "Disable" };
-    vec![Some(row.name.clone()), Some(status.to_owned()), row.end_time.map(cell::format_timestamp)]
+    let mut cells = vec![Some(row.name.clone()), Some(status.to_owned())];
+    match row.pipe {
+        None => cells.push(row.end_time.map(cell::format_timestamp)),
+        Some(pipe) => {
+            cells.push(pipe.job_id.map(|id| id.to_string()));
+            cells.push(Some(if pipe.catches_up { "off" } else { "on" }.to_owned()));
+        }
+    }
+    cells
 }

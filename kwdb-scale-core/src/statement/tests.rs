@@ -140,6 +140,7 @@ fn job_row() -> impl Strategy<Value = JobRow> {
             status,
             description,
             made_by,
+            coordinator: Some(NodeId(3)),
         },
     )
 }
@@ -231,6 +232,7 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::Settings(vec!["server.time_until_store_dead".into(), "it's".into()]),
         Query::StartFlags,
         Query::Streams,
+        Query::Pipes,
         Query::Sizes,
         Query::Abandoned,
         Query::Statements,

@@ -567,6 +567,9 @@ impl Cluster {
         process.phase = Phase::Exited { code, message };
         process.silent_since.get_or_insert(now);
 
+        if let Some(node) = process.node {
+            self.orphan_jobs_of(node);
+        }
         self.abandon_queues(&stores);
         // Idle ranges that these stores have led stay without a leader until something contacts them.
         self.orphan_idle_ranges(&stores);

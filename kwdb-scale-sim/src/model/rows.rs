@@ -69,6 +69,7 @@ impl Cluster {
                 Rows::RowCounts(counts.collect::<Result<Vec<_>, _>>()?.concat())
             }
             Query::Streams => Rows::Streams(self.stream_rows()?),
+            Query::Pipes => Rows::Streams(self.pipe_rows()?),
             // `Query` is open to new variants, so the compiler cannot demand an answer for each.
             _ => return Err(QueryError::Syntax),
         };

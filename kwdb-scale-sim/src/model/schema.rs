@@ -204,8 +204,16 @@ impl Cluster {
             status: status.to_owned(),
             description: Some(description.to_owned()),
             made_by: None,
+            coordinator: self.members.first().map(|member| member.id),
         });
         job_id
+    }
+
+    /// Makes a node the coordinator of a job. At first, that is the oldest member.
+    pub fn run_job_on(&mut self, job_id: u64, node: NodeId) {
+        for job in self.jobs.iter_mut().filter(|job| job.job_id == job_id) {
+            job.coordinator = Some(node);
+        }
     }
 
     /// Sets a job's status. Queries omit jobs that have succeeded, failed or been cancelled.

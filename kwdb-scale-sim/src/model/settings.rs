@@ -8,6 +8,7 @@ use kwdb_scale_core::words::{parse_size, size};
 
 pub(super) const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 pub(super) const RANGE_CACHE: &str = "sql.distsql.ts_range_cache.enabled";
+pub(super) const PACK_COPIES: &str = "ts.compress.last_segment.enabled";
 pub(super) const RANGE_LOG_TTL: &str = "server.rangelog.ttl";
 
 /// Defaults for the release of that build tag.
@@ -41,6 +42,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
         ("server.time_until_store_dead", "30m0s"),
         ("sql.ts_create.leaseholder_auto_relocated.enabled", "false"),
         ("ts.dedup.rule", "override"),
+        ("ts.wal.wal_level", "2"),
     ]
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -53,6 +55,10 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     if capabilities.has(Feature::AnyReplicaReads) {
         settings.insert(FOLLOWER_READS.to_owned(), "0".to_owned());
         settings.insert(RANGE_CACHE.to_owned(), "false".to_owned());
+        settings.insert(PACK_COPIES.to_owned(), "false".to_owned());
+    }
+    if capabilities.has(Feature::Pipes) {
+        settings.insert("ts.pipe.heartbeat.interval".to_owned(), "2s".to_owned());
     }
     settings
 }

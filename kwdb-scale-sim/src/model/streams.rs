@@ -1,9 +1,13 @@
-//! Streams. Only their names and states are simulated.
+//! Streams and pipes. Their names, their states and the jobs of pipes are simulated, but no rows.
 
-use kwdb_scale_core::rows::StreamRow;
+use std::collections::BTreeSet;
+
+use kwdb_scale_core::rows::{Pipe, StreamRow};
+use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_core::topology::release::Feature;
 
 use super::cluster::Cluster;
+use super::state::{Member, Process};
 use super::types::QueryError;
 
 impl Cluster {
@@ -17,6 +21,53 @@ impl Cluster {
         let is_stopping = was_enabled == Some(true);
         let end_time = is_stopping.then(|| self.now());
         self.streams.insert(name.to_owned(), StreamRow::new(name, is_enabled, end_time));
+    }
+
+    /// Switches a pipe off, and on again through `node`, which then runs its job. Creates it if it does not exist.
+    /// `catches_up` is the opposite of the option `ignore_history`.
+    pub fn run_pipe_on(&mut self, name: &str, node: NodeId, catches_up: bool) {
+        self.disable_pipe(name);
+
+        let description = format!("computes and persists global low-water mark for pipe {name}");
+        let job = self.add_job("PIPE WATERMARK", "running", &description);
+        self.run_job_on(job, node);
+        self.pipes.insert(name.to_owned(), StreamRow::of_pipe(name, true, Some(job), catches_up));
+    }
+
+    /// Switches a pipe off, which ends its job.
+    pub fn disable_pipe(&mut self, name: &str) {
+        let Some(pipe) = self.pipes.get_mut(name) else { return };
+        pipe.is_enabled = false;
+        if let Some(job) = pipe.pipe.as_mut().and_then(|pipe| pipe.job_id.take()) {
+            self.set_job_status(job, "failed");
+        }
+    }
+
+    /// Returns the pipes whose sinks have missed rows, because the node that ran their job has ended.
+    pub fn pipes_with_gaps(&self) -> &BTreeSet<String> {
+        &self.pipes_with_gaps
+    }
+
+    /// Lets another member adopt the jobs of a node whose process ends. A real one needs a minute or more for that,
+    /// during which no node captures the rows of a pipe (jobs/registry.go).
+    pub(super) fn orphan_jobs_of(&mut self, node: NodeId) {
+        let is_running =
+            |member: &&Member| self.processes.get(member.process as usize).is_some_and(Process::is_running);
+        let heir = self.members.iter().filter(is_running).map(|member| member.id).find(|id| *id != node);
+
+        for job in self.jobs.iter_mut().filter(|job| job.coordinator == Some(node)) {
+            job.coordinator = heir;
+            let misses_rows = |pipe: Pipe| pipe.job_id == Some(job.job_id) && !pipe.catches_up;
+            let harmed = self.pipes.values().filter(|row| row.pipe.is_some_and(misses_rows));
+            self.pipes_with_gaps.extend(harmed.map(|row| row.name.clone()));
+        }
+    }
+
+    pub(super) fn pipe_rows(&self) -> Result<Vec<StreamRow>, QueryError> {
+        if !self.config.capabilities().has(Feature::Pipes) {
+            return Err(QueryError::NoSuchTable);
+        }
+        Ok(self.pipes.values().cloned().collect())
     }
 
     pub(super) fn stream_rows(&self) -> Result<Vec<StreamRow>, QueryError> {

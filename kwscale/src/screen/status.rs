@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kwdb_scale::core::observation::diagnosis::{Adviser, group};
+use kwdb_scale::core::policy::WAL_LEVEL;
 use kwdb_scale::core::policy::{MIN_MEMBERS, is_default};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::core::topology::version::Version;
@@ -112,7 +113,8 @@ impl Report<'_> {
 
         let mode = self.0.start_mode.as_deref().map(StartMode::from);
         let has_series = self.0.ranges.as_ref().is_some_and(|ranges| ranges.has_time_series);
-        let adviser = Adviser::new(mode.as_ref(), has_series);
+        let wal_level = self.0.settings.as_ref().and_then(|settings| settings.get(WAL_LEVEL));
+        let adviser = Adviser::new(mode.as_ref(), has_series).with_wal_level(wal_level.map(String::as_str));
         for (diagnosis, names) in group(sick.clone()) {
             text.push_str(&format!("{}\n", adviser.advise(diagnosis, &names)));
         }

@@ -2,9 +2,9 @@
 
 use super::{
     Check, Input, Subject, When, addresses, authority, capacity, certificates, cluster, configuration, flags,
-    free_space, gone, holders, hosts, install, localities, machine, means, members, memory, mounts, names,
-    network, notes, owner, ports, processes, ranges, rate, releases, replica_rows, request, rounds, script,
-    series, series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
+    free_space, gone, holders, hosts, install, jobs, localities, machine, means, members, memory, mounts,
+    names, network, notes, owner, ports, processes, ranges, rate, releases, replica_rows, request, rounds,
+    script, series, series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
 };
 use crate::assess::risk::UNKNOWN_RELEASE;
 use crate::assess::{AT_ONCE_CHECK, Risk};
@@ -29,7 +29,8 @@ static RISKS: &[Risk] = &[
         harm: "a member that a count has crashed is counted again, and may crash again",
         lowers: &[],
     },
-    Risk { name: STREAMS_RISK, harm: "the targets of streams miss rows", lowers: &[STREAMS_RISK] },
+    Risk { name: STREAMS_RISK, harm: "the targets of streams and pipes miss rows", lowers: &[STREAMS_RISK] },
+    jobs::UNKNOWN_JOBS,
     Risk {
         name: AT_ONCE_CHECK,
         harm: "a time-series range can lose all replicas that have been counted",
@@ -125,7 +126,8 @@ static CATALOGUE: &[Check] = &[
     zones::CONSTRAINTS_BLOCK,
     zones::CONSTRAINTS_NAME,
     zones::LEASE_PREFERENCES,
-    settings::JOBS,
+    jobs::JOBS,
+    jobs::JOBS_UNKNOWN,
     replica_rows::REPLICA_ROWS,
     replica_rows::REPLICA_ROWS_UNSETTLED,
     replica_rows::COUNT_CRASHED,

@@ -1,6 +1,6 @@
-//! Checks on jobs and on the cluster settings of time-series data.
+//! Checks on the cluster settings of time-series data.
 
-use super::{Cause, Check, InRepair, Input, Problem, Severities, Subject, When, known_or, truncated_list};
+use super::{Cause, Check, InRepair, Input, Problem, Severities, When, known_or};
 use crate::assess::{Context, Remedy, Retry, Severity, lowers_dead_time};
 use crate::fact::Fact;
 use crate::observation::{Means, Observation};
@@ -9,60 +9,7 @@ use crate::policy::{
     TS_DEAD_REBALANCE, TS_REBALANCE,
 };
 use crate::request::{Options, Pace, Redistribution, Request};
-use crate::rows::JobRow;
 use crate::topology::release::Defect;
-
-const JOBS_IN_MESSAGE: u32 = 3;
-
-pub(super) const JOBS: Check = Check {
-    name: "jobs",
-    what: "no schema change, import, export, backup or restore is running. An export \
-           counts unless every node reports that its statement has ended",
-    source: "KWDB upgrade page (SHOW JOBS)",
-    severities: Severities {
-        scale_out: Some(Severity::Warn),
-        scale_in: Some(Severity::Refuse),
-        replace: Some(Severity::Refuse),
-        ..Severities::NONE
-    },
-    repair: InRepair::Warns,
-    subject: Some(Subject::Health),
-    run: find_unfinished_jobs,
-    ..Check::DEFAULT
-};
-
-fn find_unfinished_jobs(cx: &Context<'_>) -> Vec<Problem> {
-    known_or(&cx.obs.jobs, "which jobs run", |rows| {
-        let running: Vec<String> = rows.iter().filter(|job| job.hinders()).map(describe_job).collect();
-        if running.is_empty() {
-            return Vec::new();
-        }
-
-        let names =
-            rows.iter().filter(|job| job.hinders()).map(|job| format!("{} {}", job.job_type, job.job_id));
-        let message = format!("unfinished jobs: {}", truncated_list(names, JOBS_IN_MESSAGE).join(", "));
-        let mut cure = String::from("wait for them to end");
-        if rows.iter().any(|job| job.hinders() && job.is_cancellable()) {
-            cure.push_str("; CANCEL JOB <id> ends an import, a backup or a restore");
-        }
-        if rows.iter().any(JobRow::is_export) {
-            cure.push_str("; an export ends with CANCEL QUERY (see SHOW CLUSTER QUERIES)");
-        }
-        vec![
-            Problem::new(message)
-                .evidence(truncated_list(running, cx.policy.list_ranges))
-                .cure(cure)
-                .after_secs(60),
-        ]
-    })
-}
-
-fn describe_job(job: &JobRow) -> String {
-    let description = job.description.as_deref().unwrap_or("no description");
-    let one_line = description.split_whitespace().collect::<Vec<_>>().join(" ");
-    let short: String = one_line.chars().take(120).collect();
-    format!("{} {} ({}): {short}", job.job_type, job.job_id, job.status)
-}
 
 pub(super) const SETTINGS_KNOWN: Check = Check {
     name: "settings-known",

@@ -7,13 +7,13 @@ use jiff::Timestamp;
 use super::{Answer, Question, describe_class};
 use crate::assess::Retry;
 use crate::assess::details::Details;
-use crate::assess::streams::{enabled_streams, refused_stream_cure};
+use crate::assess::streams::find_interruptions;
 use crate::fact::Fact;
 use crate::observation::diagnosis::{Adviser, diagnose};
 use crate::observation::gone::{is_down, time_until_dead};
 use crate::observation::shrinking::shrinking;
 use crate::observation::{Node, Observation};
-use crate::policy::{LOW_TIME_UNTIL_DEAD, TIME_UNTIL_DEAD};
+use crate::policy::{LOW_TIME_UNTIL_DEAD, TIME_UNTIL_DEAD, WAL_LEVEL};
 use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId, StoreId, format_node_ids};
 
@@ -157,7 +157,7 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
 }
 
 /// Like [`ok_to_stop`], but also answers no while a stream is enabled, because the stop of any node ends its
-/// capture.
+/// capture, and while one of the `nodes` runs the job of a pipe that would miss rows.
 pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = ok_to_stop(obs, nodes);
     let has_stopped =
@@ -173,11 +173,22 @@ pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -
         ));
     }
 
+    if Adviser::of(obs).loses_rows_when_killed() {
+        answer.evidence.push(format!(
+            "{WAL_LEVEL} is 0, so stop it gracefully: kill -9 loses its newest time-series rows"
+        ));
+    }
+
     match &details.queried.streams {
-        Fact::Unknown(why) => answer.object_to_unknown("whether a stream is enabled", why),
+        Fact::Unknown(why) => answer.object_to_unknown("whether a stream or a pipe is enabled", why),
         Fact::Known(streams) => {
-            if let Some(message) = enabled_streams(streams) {
-                answer.add_objection(message, &refused_stream_cure(), Retry::NeedsPerson);
+            for interruption in find_interruptions(streams, obs, nodes) {
+                if interruption.loses_rows {
+                    let cure = format!("{}; or accept missing rows with --streams ignore", interruption.cure);
+                    answer.add_objection(interruption.message, &cure, Retry::NeedsPerson);
+                } else {
+                    answer.evidence.push(interruption.message);
+                }
             }
         }
     }

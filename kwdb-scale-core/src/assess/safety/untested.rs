@@ -23,11 +23,20 @@ pub enum Untested {
     /// The answer may be about another site: neither the host nor its store names the cluster, or the
     /// configuration has no `id` and leaves a doubt.
     Site,
+    /// The node runs a job of a type that this library does not know, or the jobs cannot be read.
+    Jobs,
 }
 
 impl Untested {
-    const ALL: [Self; 6] =
-        [Self::CatchingUp, Self::Directories, Self::Vacuum, Self::OtherCluster, Self::Rows, Self::Site];
+    const ALL: [Self; 7] = [
+        Self::CatchingUp,
+        Self::Directories,
+        Self::Vacuum,
+        Self::OtherCluster,
+        Self::Rows,
+        Self::Site,
+        Self::Jobs,
+    ];
 
     /// Returns the name that JSON has, and that `--accept` takes.
     pub fn name(self) -> &'static str {
@@ -38,6 +47,7 @@ impl Untested {
             Self::OtherCluster => "other_cluster",
             Self::Rows => "rows",
             Self::Site => "site",
+            Self::Jobs => "jobs",
         }
     }
 }

@@ -105,6 +105,8 @@ pub(in crate::execute) struct Joining {
     pub reads_health: bool,
     /// The members can connect to the node, or that cannot be tested.
     pub is_inbound_done: bool,
+    /// When the node was first seen to serve clients, by the server's clock.
+    pub serving_since: Option<Timestamp>,
     /// The wait for each connection from a member's host that was blocked when it was last tested.
     pub blocked: BTreeMap<(HostName, Address), String>,
     pub started: Started,

@@ -21,6 +21,7 @@ use super::vocabulary::view::{
     range_problems_with_ids,
 };
 use super::waits::stall;
+use super::workload::streams;
 use crate::assess::details::QueriedFacts;
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::execute::event::Look;
@@ -31,9 +32,11 @@ use crate::fact::Fact;
 use crate::host_facts::{HostFacts, START_MODE, first_names};
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::observation::{Node, full_survey};
+use crate::policy::PIPE_HEARTBEAT;
 use crate::ports::{Readiness, StoreContent};
 use crate::request::Pace;
 use crate::rows::{NodeRow, Query};
+use crate::topology::release::Feature;
 use crate::topology::{Address, HostName, NodeId, RangeId, StartMode};
 
 const CLEAR_STORE_ADVICE: &str =
@@ -46,6 +49,13 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
     if work.reads_health {
         for_first_gateway
             .extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
+        if state.ledger.plan.capabilities().has(Feature::Pipes) && !work.inspects_host {
+            for_first_gateway.extend([
+                Query::Streams,
+                Query::Pipes,
+                Query::Settings(vec![PIPE_HEARTBEAT.to_owned()]),
+            ]);
+        }
     }
 
     // A host that this operation has installed is checked before its node starts.
@@ -194,7 +204,7 @@ fn start_node(
         .or_else(|| stop_if_join_list_stale(ctx, host, join))
         .or_else(|| block_if_flags_conflict(ctx, facts))
         .or_else(|| install::stop_if_refused(ctx, host))
-        .or_else(|| super::workload::streams::block_if_enabled(ctx))
+        .or_else(|| streams::block_if_rows_go_missing(ctx, &[]))
         .unwrap_or_else(|| verdict::attempt(ctx, act, &format!("starting the node on host {host}")))
 }
 
@@ -317,10 +327,14 @@ fn prove_membership(
     }
     require_own_sql_answer(ctx, host, id, &name)?;
     let ready = require_ready(ctx, address, &name)?;
+    work.serving_since = work.serving_since.or(ctx.obs.server_time.known().copied());
     if let Some(verdict) = inbound::await_open(ctx, work, host) {
         return Err(verdict);
     }
     require_replicated(ctx, work, id)?;
+    if let Some(verdict) = work.serving_since.and_then(|since| streams::await_capture(ctx, &name, since)) {
+        return Err(verdict);
+    }
     let startable = ensure_restartable(ctx, work, host, address, mode, id)?;
 
     ctx.records.push(Record::Joined { host: host.clone(), node: id });

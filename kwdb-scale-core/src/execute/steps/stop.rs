@@ -17,6 +17,7 @@ use super::vocabulary::view::{
     MarkState, address_problem, gateway_views, health_problems, health_queries, mark_state, marked_so_far,
     poll_gateways, successor,
 };
+use super::workload::{jobs, streams};
 use crate::execute::event::Look;
 use crate::execute::state::State;
 use crate::execute::state::work::Gate;
@@ -53,14 +54,14 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
 }
 
 /// Returns the poll before the empty `nodes` are drained or stopped. It reads their marks and counts their
-/// replicas. With `gate.reads_health`, it also reads the cluster's health, its streams and its jobs.
+/// replicas. With `gate.reads_health`, it also reads the cluster's health, its streams, its pipes and its jobs.
 pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
     let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     let count = Query::ReplicaCounts(stores);
     let mut for_first_gateway = vec![Query::Liveness, Query::Nodes, count.clone()];
     if gate.reads_health {
         for_first_gateway = health_queries().to_vec();
-        for_first_gateway.extend([count.clone(), Query::Streams, Query::Jobs]);
+        for_first_gateway.extend([count.clone(), Query::Streams, Query::Pipes, Query::Jobs]);
     }
     poll_gateways(state, at, &for_first_gateway, &[Query::Liveness, count])
 }
@@ -388,14 +389,14 @@ fn request_final_count(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &
 }
 
 /// Returns `None` if the empty `node` may be drained or stopped: no import or export runs, no new node keeps
-/// restarting, the cluster is healthy, the node is at its planned address, and no enabled stream forbids it.
+/// restarting, the cluster is healthy, the node is at its planned address, and no stream, pipe or job forbids it.
 /// Otherwise returns a wait or a stop. The first call only asks for a poll that reads all this.
 pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
     if !gate.reads_health {
         gate.reads_health = true;
         return Some(Verdict::Again);
     }
-    if let Some(verdict) = super::workload::jobs::await_transfers(ctx) {
+    if let Some(verdict) = jobs::await_transfers(ctx) {
         return Some(verdict);
     }
 
@@ -409,7 +410,7 @@ pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: Node
         problems.push(format!("whether an import or an export is running is unknown: {reason}"));
     }
     if problems.is_empty() {
-        super::workload::streams::block_if_enabled(ctx)
+        jobs::stop_for_unknown_jobs(ctx, node).or_else(|| streams::block_if_rows_go_missing(ctx, &[node]))
     } else {
         Some(verdict::await_preconditions(ctx, problems))
     }

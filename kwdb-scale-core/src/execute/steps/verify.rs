@@ -27,7 +27,7 @@ use crate::topology::{HostName, NodeClass, NodeId};
 pub(super) fn build_poll(state: &State, work: &Verifying, at: Timestamp, left: &[NodeId]) -> Look {
     let mut for_first_gateway = vec![Query::Cluster];
     for_first_gateway.extend(health_queries());
-    for_first_gateway.push(Query::Streams);
+    for_first_gateway.extend([Query::Streams, Query::Pipes]);
     for_first_gateway.extend(work.shares.clone());
 
     let mut look = poll_gateways(state, at, &for_first_gateway, &[Query::Cluster, Query::Liveness]);

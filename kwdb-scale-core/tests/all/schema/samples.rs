@@ -99,6 +99,7 @@ fn unusual_cluster() -> fixture::Cluster {
         status: "running".into(),
         description: None,
         made_by: Some("nightly".into()),
+        coordinator: Some(NodeId(1)),
     });
     cluster.zones.push(fixture::partition_row("'[+region=NODE1]'"));
     cluster.ranges[0].kind = RangeKind::TimeSeries;

@@ -178,6 +178,7 @@ impl Cluster {
                 job("CREATE STATS", "running"),
                 JobRow {
                     made_by: Some("scheduled_table_vacuum".into()),
+                    coordinator: Some(NodeId(1)),
                     ..job("SYNC META CACHE", "running")
                 },
             ],
@@ -489,6 +490,7 @@ pub fn job(job_type: &str, status: &str) -> JobRow {
         status: status.to_owned(),
         description: Some("a statement\n  over lines".into()),
         made_by: None,
+        coordinator: Some(NodeId(1)),
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Retry};
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::ports::FactSource;
@@ -166,6 +167,7 @@ impl Cluster {
             if draft.has_passed_all_tests() {
                 self.test_vacuum(&mut draft, &observation).await;
             }
+            test_jobs(&mut draft, &observation);
             self.test_site(&mut draft, &observation);
 
             let mut answer = draft.finish(&observation, &self.inventory());
@@ -225,6 +227,23 @@ impl Cluster {
             answer.objections.push(objection(message).cure("wait until that statement has returned"));
         }
     }
+}
+
+fn test_jobs(draft: &mut Draft<'_>, observation: &Observation) {
+    let is_up =
+        |id: &NodeId| observation.nodes.get(id).is_some_and(|node| node.is_live != Fact::Known(false));
+    let stopping = Vec::from_iter(draft.answer.nodes.iter().copied().filter(is_up));
+
+    let why = match &observation.jobs {
+        Fact::Known(jobs) => match jobs.iter().find(|job| job.is_unknown_on(&stopping)) {
+            Some(job) => format!("it is unknown what the stop does to the job {}", job.label()),
+            None => return,
+        },
+        Fact::Unknown(_) if stopping.is_empty() => return,
+        Fact::Unknown(why) => format!("which jobs the stop interrupts is unknown: {why}"),
+    };
+    let cure = "try again later, or read SHOW JOBS and add --accept jobs".to_owned();
+    draft.leave_untested(Untested::Jobs, Gap { why, cure, retry: SOON });
 }
 
 async fn object_if_silent(facts: &dyn FactSource, observation: &Observation, node: &Node) -> Option<Finding> {

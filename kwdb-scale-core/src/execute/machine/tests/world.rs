@@ -346,7 +346,7 @@ impl World {
                     .collect(),
             ),
             Query::StartFlags => Rows::StartFlags(Vec::new()),
-            Query::Streams => Rows::Streams(Vec::new()),
+            Query::Streams | Query::Pipes => Rows::Streams(Vec::new()),
             _ => Rows::Jobs(Vec::new()),
         }
     }

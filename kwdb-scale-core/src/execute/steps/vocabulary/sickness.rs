@@ -3,6 +3,7 @@
 use super::names::name;
 use super::verdict::Ctx;
 use crate::observation::diagnosis::{Adviser, Clue, Diagnosis, diagnose, group};
+use crate::policy::WAL_LEVEL;
 use crate::ports::ProcessState;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
@@ -22,6 +23,7 @@ pub(in crate::execute) fn advise(ctx: &Ctx<'_>, nodes: &[NodeId]) -> String {
 
 pub(in crate::execute) fn adviser(ctx: &Ctx<'_>) -> Adviser {
     Adviser::new(Some(&ctx.state.ledger.plan.start_mode), ctx.state.comparisons.has_series())
+        .with_wal_level(ctx.obs.setting(WAL_LEVEL).known().copied().flatten())
 }
 
 /// Returns what a person must do before a resume, if any of these nodes are down.
