@@ -7,6 +7,7 @@ use super::{live_voters, series_ranges};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;
+use crate::topology::release::Feature;
 use crate::topology::{NodeClass, NodeId};
 use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
@@ -28,6 +29,9 @@ pub struct Crash {
     /// The start time of the process that was counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
+    /// `true` if KWDB counts rows by itself too, so that our count need not be the cause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub does_server_count: bool,
 }
 
 impl Crash {
@@ -38,12 +42,20 @@ impl Crash {
         let mut ranges = obs.ranges.known().into_iter().flatten();
         let may_stay_off = ranges.all(|range| count_others(range) > range.replicas.len() / 2);
 
+        let does_server_count = obs.capabilities().has(Feature::CountingQueues);
+
         let mut crashes = Vec::new();
         for node in nodes.iter().filter_map(|node| obs.nodes.get(node)) {
             let mut held = series_ranges(obs).filter(|range| node.holds(range));
             let has_other_holders = held.all(|range| count_others(range) > 0);
             let started_at = node.started_at.known().copied();
-            crashes.push(Self { node: node.id, may_stay_off, has_other_holders, started_at });
+            crashes.push(Self {
+                node: node.id,
+                may_stay_off,
+                has_other_holders,
+                started_at,
+                does_server_count,
+            });
         }
         crashes
     }
@@ -60,11 +72,15 @@ impl Crash {
 
     /// Says what has happened, for a person.
     pub fn describe(&self) -> String {
-        format!(
+        let mut text = format!(
             "{} went down while its rows were counted; if its time-series files are damaged, each count and each \
              copy crashes it",
             self.node
-        )
+        );
+        if self.does_server_count {
+            text.push_str("; KWDB counts rows by itself too, so it may crash without any count of ours");
+        }
+        text
     }
 
     /// Says what a person should do with the node.

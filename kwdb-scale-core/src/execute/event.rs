@@ -195,20 +195,23 @@ pub enum WaitReason {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Wait {
     For(String),
+    /// The same, while a member is down.
+    WithoutMember(String),
     Moves(WaitReason),
 }
 
 impl Wait {
     pub(super) fn describe(&self) -> String {
         match self {
-            Self::For(what) => what.clone(),
+            Self::For(what) | Self::WithoutMember(what) => what.clone(),
             Self::Moves(reason) => reason.to_string(),
         }
     }
 
     pub(super) fn into_event(self, until: Timestamp) -> Progress {
         match self {
-            Self::For(waiting_for) => Progress::Waiting { waiting_for, until },
+            Self::For(waiting_for) => Progress::Waiting { waiting_for, until, lacks_member: false },
+            Self::WithoutMember(waiting_for) => Progress::Waiting { waiting_for, until, lacks_member: true },
             Self::Moves(reason) => Progress::WaitReason { reason },
         }
     }
@@ -250,6 +253,9 @@ pub enum Progress {
         waiting_for: String,
         /// Time of the next poll.
         until: Timestamp,
+        /// `true` if a member is down, so that nobody can tell how long the wait lasts.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        lacks_member: bool,
     },
     /// A message for the user.
     Note {

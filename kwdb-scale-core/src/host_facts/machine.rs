@@ -131,6 +131,10 @@ impl Machine {
         self.binds.iter().filter(|address| self.is_known_to_lack(address)).collect()
     }
 
+    pub(crate) fn has_address(&self, ip: IpAddr) -> bool {
+        self.addresses.known().is_some_and(|own| own.iter().any(|network| network.ip == ip))
+    }
+
     pub(crate) fn is_known_to_lack(&self, address: &Address) -> bool {
         let Fact::Known(own) = &self.addresses else { return false };
         address.ip().is_some_and(|ip| !own.iter().any(|network| network.holds(ip)))

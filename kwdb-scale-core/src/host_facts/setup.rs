@@ -83,6 +83,8 @@ pub(crate) struct Setup {
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
     /// The further facts about each running node, by process id.
     pub(crate) processes: BTreeMap<u32, Surroundings>,
+    /// The nodes that the unit's `ExecStop` shuts down or drains.
+    pub(crate) stop_targets: Vec<Address>,
     /// The addresses at which a node would listen. `None` if the host was not probed.
     pub(crate) listen_flags: Option<ListenFlags>,
     /// The addresses of the DNS names that were looked up on the host. A name that it does not know has none.

@@ -6,15 +6,17 @@ use crate::topology::version::Version;
 use crate::topology::{Address, PORT, explicit_host, is_wildcard_host, join_address};
 
 pub(crate) const HTTP_PORT: u16 = 8080;
+const MYSQL_PORT: u16 = 3306;
 pub(crate) const BRPC_ADDR: &str = ":27257";
 
-/// The values of `--listen-addr`, `--sql-addr`, `--http-addr` and `--brpc-addr`, as far as they are given.
+/// The values of `--listen-addr`, `--sql-addr`, `--http-addr`, `--brpc-addr` and `--mysql-addr`, as far as they are given.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ListenFlags {
     pub(crate) rpc: Option<Address>,
     pub(crate) sql: Option<Address>,
     pub(crate) http: Option<Address>,
     pub(crate) brpc: Option<Address>,
+    pub(crate) mysql: Option<Address>,
     /// They come from the command of a unit or container, so the configuration cannot change them.
     pub(crate) are_of_unit: bool,
 }
@@ -23,28 +25,23 @@ impl ListenFlags {
     /// Returns `None` if the command starts no node itself, or if a variable hides one of its addresses.
     pub(crate) fn of_unit(command: &[String]) -> Option<Self> {
         let arguments = Arguments::parse(command).without_old_flags();
-        let [rpc, sql, http, brpc] = super::LISTENERS.map(|flag| arguments.get(flag));
+        let values = super::LISTENERS.map(|flag| arguments.get(flag));
 
-        let has_variable = [rpc, sql, http, brpc].iter().flatten().any(|value| value.contains(['$', '`']));
+        let has_variable = values.iter().flatten().any(|value| value.contains(['$', '`']));
         if arguments.mode.is_none() || arguments.has_variables || has_variable {
             return None;
         }
 
         let address = |value: Option<&str>| value.map(|value| Address::new(value.escape_debug().to_string()));
-        Some(Self {
-            rpc: address(rpc),
-            sql: address(sql),
-            http: address(http),
-            brpc: address(brpc),
-            are_of_unit: true,
-        })
+        let [rpc, sql, http, brpc, mysql] = values.map(address);
+        Some(Self { rpc, sql, http, brpc, mysql, are_of_unit: true })
     }
 
     pub(crate) fn rpc_port(&self) -> u16 {
         self.rpc.as_ref().and_then(Address::port).unwrap_or(PORT)
     }
 
-    /// Returns the addresses of RPC, HTTP, brpc and a separate SQL port, in that order. A wildcard becomes
+    /// Returns the addresses of RPC, HTTP, brpc, a separate SQL port and a MySQL port, in that order. A wildcard becomes
     /// `127.0.0.1`, so that each can be probed from the host itself.
     pub(crate) fn probe_addresses(&self) -> Vec<Address> {
         self.listeners().iter().map(Listener::probe_address).collect()
@@ -52,7 +49,7 @@ impl ListenFlags {
 
     /// Returns the specific IP addresses that the machine must have.
     pub(crate) fn bound_ip_addresses(&self) -> Vec<Address> {
-        let given = [&self.rpc, &self.sql, &self.http, &self.brpc].into_iter().flatten();
+        let given = [&self.rpc, &self.sql, &self.http, &self.brpc, &self.mysql].into_iter().flatten();
         given.filter(|address| address.ip().is_some_and(|ip| !ip.is_unspecified())).cloned().collect()
     }
 
@@ -89,6 +86,7 @@ impl ListenFlags {
             listener("--brpc-addr", Some(&brpc), 0),
         ];
         listeners.extend(self.sql.as_ref().map(|sql| listener("--sql-addr", Some(sql), PORT)));
+        listeners.extend(self.mysql.as_ref().map(|mysql| listener("--mysql-addr", Some(mysql), MYSQL_PORT)));
         listeners
     }
 }

@@ -6,7 +6,7 @@ use super::{Arguments, store_field};
 use crate::topology::{Address, join_address, with_port};
 
 /// The flags whose ports a container publishes.
-pub(crate) const LISTENERS: [&str; 4] = ["listen-addr", "sql-addr", "http-addr", "brpc-addr"];
+pub(crate) const LISTENERS: [&str; 5] = ["listen-addr", "sql-addr", "http-addr", "brpc-addr", "mysql-addr"];
 
 /// The mounts and the published ports of a container. Each pair has the machine's side first.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -16,6 +16,7 @@ const FLAGS: &[Flag] = &[
     Flag::with_value("listen-addr"),
     Flag::with_value("advertise-addr"),
     Flag::with_value("sql-addr"),
+    Flag::with_value("mysql-addr"),
     Flag::with_value("advertise-sql-addr"),
     Flag::with_value("http-addr"),
     Flag::with_value("brpc-addr"),
@@ -66,6 +67,8 @@ pub struct StartArgs {
     pub sql: Option<Address>,
     /// The HTTP listener.
     pub http: Address,
+    /// The MySQL listener, if there is one.
+    pub mysql: Option<Address>,
     /// `--join`.
     pub join: Vec<Address>,
     /// Paths of `--store`.
@@ -100,6 +103,9 @@ impl StartArgs {
             return Err(format!("unknown command \"{word}\" for \"kwbase {mode}\""));
         }
         check_brpc_flag(&args, &mode, release)?;
+        if args.get("mysql-addr").is_some() && !Capabilities::of(Some(release)).has(Feature::MysqlAddr) {
+            return Err("unknown flag: --mysql-addr".to_owned());
+        }
 
         // An address that lacks its host or port takes it from a related address, or from KWDB's defaults:
         // port 26257 for RPC and SQL, and 8080 for HTTP.
@@ -112,6 +118,7 @@ impl StartArgs {
         let sql = args.get("advertise-sql-addr").or(args.get("sql-addr"));
         let sql = sql.map(|text| complete_address(text, advertise.host(), "26257"));
         let http = complete_address(args.get("http-addr").unwrap_or_default(), listen.host(), "8080");
+        let mysql = args.get("mysql-addr").map(|text| complete_address(text, listen.host(), "3306"));
         let join = args.list("join").iter().map(|text| full_address(text, "26257")).collect();
 
         Ok(Self {
@@ -120,6 +127,7 @@ impl StartArgs {
             advertise,
             sql,
             http,
+            mysql,
             join,
             stores: store_paths(&args),
             locality: args.get("locality").map(Locality::from),

@@ -350,7 +350,7 @@ impl Cluster {
 
         let can_connect =
             !self.is_isolated(&start.address) && start.security.is_trusted_by(&self.config.security);
-        if !can_connect {
+        if !can_connect || self.fails_dial_back(&start.address) {
             self.wait_to_join(process);
             return;
         }

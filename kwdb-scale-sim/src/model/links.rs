@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::PortState;
 use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::topology::release::Feature;
 use kwdb_scale_core::topology::{Address, NodeId};
 
 use super::cluster::{Cluster, Event};
@@ -57,6 +58,20 @@ impl Cluster {
         }
     }
 
+    /// Makes a firewall drop the connections to this RPC address from other hosts, or lets them pass again. Only a
+    /// node that has yet to join notices that: from V3.4.0 on, the members refuse it (rpc/dialback.go).
+    pub fn set_port_blocked(&mut self, address: &Address, is_blocked: bool) {
+        if is_blocked {
+            self.network.blocked_ports.insert(address.clone());
+        } else {
+            self.network.blocked_ports.remove(address);
+        }
+    }
+
+    pub(crate) fn fails_dial_back(&self, address: &Address) -> bool {
+        self.config.capabilities().has(Feature::DialBack) && self.network.blocked_ports.contains(address)
+    }
+
     /// Makes the other nodes miss a node in their gossip for a while, although it keeps renewing its
     /// liveness.
     ///
@@ -100,7 +115,8 @@ impl Cluster {
         let is_cut = |address: &Address| self.network.cut.contains_key(&Link::Peers(address.clone()));
         let is_split = self.splits().any(|side| side.contains(from) != side.contains(to));
         let is_either_cut_off = from != to && (is_cut(from) || is_cut(to));
-        if is_split || is_either_cut_off {
+        let is_blocked = from != to && self.network.blocked_ports.contains(to);
+        if is_split || is_either_cut_off || is_blocked {
             PortState::NoAnswer
         } else if self.listening(to) {
             PortState::Open

@@ -1,6 +1,7 @@
 //! The state of the network. `links.rs` has its behaviour.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use kwdb_scale_core::rows::{LivenessRow, NodeRow};
 use kwdb_scale_core::topology::{Address, NodeId};
@@ -34,6 +35,7 @@ pub enum Link {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
+    pub(crate) blocked_ports: BTreeSet<Address>,
     /// Each link has the addresses of the nodes that it cuts off.
     pub(super) cut: BTreeMap<Link, Vec<Address>>,
     pub(super) held_calls: Vec<HeldCall>,

@@ -216,6 +216,10 @@ async fn follow_events_and_signals(
                 for store in stores.iter_mut() {
                     store.record_join(&cluster, mode).map_err(|error| error.to_string())?;
                 }
+                // KWDB opens this port last. The simulator has no MySQL protocol.
+                if let Some(mysql) = &start.mysql {
+                    tokio::spawn(accept_and_close(bind("--mysql-addr", mysql.as_str()).await?));
+                }
                 announce_startup(start, stores, &status, &cluster, node);
             }
             Some(NodeEvent::Exit { code, message }) => {

@@ -407,7 +407,7 @@ mod tests {
     }
 
     fn waiting_for(what: &str) -> Progress {
-        Progress::Waiting { waiting_for: what.to_owned(), until: Timestamp::UNIX_EPOCH }
+        Progress::Waiting { waiting_for: what.to_owned(), until: Timestamp::UNIX_EPOCH, lacks_member: false }
     }
 
     fn scale_in_with_replicas_left(left: u64, of: u64) -> Snapshot {

@@ -73,6 +73,10 @@ impl Overall {
 
         self.reported_at = Some(at);
         self.fraction = self.fraction.max(self.part_done(ledger, at).min(ALMOST_DONE));
+        if matches!(progress, Progress::Waiting { lacks_member: true, .. }) {
+            return Some(Progress::Overall { fraction: self.fraction, eta: None });
+        }
+
         let seconds = ledger.estimate.as_ref().and_then(|estimate| self.seconds_left(estimate, at));
         let eta = seconds.and_then(|seconds| SignedDuration::try_from_secs_f64(seconds.ceil()).ok());
         Some(Progress::Overall { fraction: self.fraction, eta })

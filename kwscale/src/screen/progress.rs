@@ -230,8 +230,11 @@ mod tests {
     fn a_scale_in() -> Vec<Progress> {
         let step = |step, what: &str| Progress::StepStarted { step, of: 4, what: what.to_owned() };
         let done = |step, note: &str| Progress::StepDone { step, note: note.to_owned() };
-        let waits =
-            |what: &str| Progress::Waiting { waiting_for: what.to_owned(), until: Timestamp::UNIX_EPOCH };
+        let waits = |what: &str| Progress::Waiting {
+            waiting_for: what.to_owned(),
+            until: Timestamp::UNIX_EPOCH,
+            lacks_member: false,
+        };
         let replicas = |left, per_minute, eta_seconds: Option<i64>| Progress::Replicas {
             left,
             of: 1358,
@@ -275,8 +278,11 @@ mod tests {
     }
 
     fn a_scale_out() -> Vec<Progress> {
-        let waits =
-            |what: &str| Progress::Waiting { waiting_for: what.to_owned(), until: Timestamp::UNIX_EPOCH };
+        let waits = |what: &str| Progress::Waiting {
+            waiting_for: what.to_owned(),
+            until: Timestamp::UNIX_EPOCH,
+            lacks_member: false,
+        };
         vec![
             Progress::StepStarted {
                 step: 2,

@@ -4,7 +4,8 @@ use super::{
     Check, Input, Subject, When, addresses, authority, capacity, certificates, cluster, configuration, flags,
     free_space, gone, holders, hosts, install, jobs, localities, machine, means, members, memory, mounts,
     names, network, notes, owner, ports, processes, ranges, rate, releases, replica_rows, request, rounds,
-    script, series, series_disks, service, settings, start_line, stores, streams, take_over, upgrades, zones,
+    script, series, series_disks, service, settings, start_line, stop_line, stores, streams, take_over,
+    upgrades, zones,
 };
 use crate::assess::risk::UNKNOWN_RELEASE;
 use crate::assess::{AT_ONCE_CHECK, Risk};
@@ -208,6 +209,7 @@ static CATALOGUE: &[Check] = &[
     means::STOPPING_HOST,
     means::STOP_WORKS,
     owner::PROCESS_OWNER,
+    stop_line::UNIT_STOPS_OTHER,
     start_line::HOST_JOIN,
     start_line::HOST_START_UNKNOWN,
     processes::PROCESS_SERVICE,

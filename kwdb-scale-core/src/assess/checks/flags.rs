@@ -83,6 +83,13 @@ pub(crate) fn flag_conflicts(
     conflicts.extend(max_offset_conflict(host, new_flags, &members));
     conflicts.extend(cluster_name_conflict(host, new_flags, &members));
     let release = obs.capabilities();
+    let has_mysql_port = host.setup.listen_flags.as_ref().is_some_and(|flags| flags.mysql.is_some());
+    if has_mysql_port && !release.has(Feature::MysqlAddr) {
+        conflicts.push(FlagConflict::Host {
+            message: format!("host {name} would start with --mysql-addr, which {release} does not have"),
+            cure: format!("remove it {}", where_to_set(host, "extra_flags")),
+        });
+    }
     if new_flags.use_raft_store && !release.has(Feature::RaftStore) {
         conflicts.push(FlagConflict::Host {
             message: format!("host {name} would start with --use-raft-store, which {release} does not have"),

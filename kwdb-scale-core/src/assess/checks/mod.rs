@@ -41,6 +41,7 @@ mod service;
 mod settings;
 mod sickness;
 mod start_line;
+mod stop_line;
 mod stores;
 mod streams;
 mod subjects;

@@ -17,7 +17,9 @@ fn place_of_addresses(facts: &HostFacts) -> String {
     let host = &facts.host;
     match (flags_of_unit(facts), facts.machine.as_deref()) {
         (Some(_), Some(machine)) => format!("in the start command of its {} on host {host}", machine.owner),
-        _ => format!("in the configuration of host {host} (listen_addr, http_addr, brpc_addr)"),
+        _ => format!(
+            "in the configuration of host {host} (listen_addr, http_addr, brpc_addr, or --mysql-addr)"
+        ),
     }
 }
 

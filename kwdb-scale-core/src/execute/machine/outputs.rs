@@ -72,7 +72,7 @@ impl Machine {
 
         let until = later(at, self.state.policy().poll);
         outage.next_poll = until;
-        self.notify_now(Progress::Waiting { waiting_for, until });
+        self.notify_now(Progress::Waiting { waiting_for, until, lacks_member: false });
 
         let mut look = Look::default();
         outage::add_liveness_queries(&self.state, at, &mut look);

@@ -375,7 +375,9 @@ impl Transition<'_> {
         match verdict {
             Verdict::Again => self.poll(),
             Verdict::Wait(waiting_for) => {
-                self.wait(Wait::For(sight::describe_silence(self.state, looked).unwrap_or(waiting_for)));
+                let waiting_for = sight::describe_silence(self.state, looked).unwrap_or(waiting_for);
+                let are_all_up = self.state.ledger.fallen_members(obs).is_empty();
+                self.wait(if are_all_up { Wait::For(waiting_for) } else { Wait::WithoutMember(waiting_for) });
             }
             Verdict::Act(act) if act.needs_witnesses() && !self.state.has_enough_witnesses() => {
                 self.follow_verdict(Verdict::Wait("the members to answer".to_owned()), looked, obs);

@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use crate::rows::{RangeKind, RangeRow};
+use crate::topology::release::{Capabilities, Feature};
 use crate::topology::{RangeId, StoreId};
 
-/// Number of failed copies of a range after which further ones no longer count as progress. A node restart
-/// causes one failure.
+/// Number of failed copies after which further ones no longer count as progress. A node restart causes one failure.
 const TRIES: u32 = 3;
+/// The further failures to allow if the time limit of a copy grows. Its fourth try is the first with the whole limit.
+const TRIES_FOR_GROWING_LIMIT: u32 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Copy {
@@ -32,6 +34,7 @@ pub(in crate::execute) struct Copies {
     is_idle_series: bool,
     /// Some learner has become a voter.
     has_succeeded: bool,
+    has_growing_limit: bool,
 }
 
 impl Copies {
@@ -39,8 +42,10 @@ impl Copies {
     pub(in crate::execute) fn update<'a>(
         &mut self,
         at: Timestamp,
+        release: Capabilities,
         left: impl IntoIterator<Item = &'a RangeRow>,
     ) {
+        self.has_growing_limit = release.has(Feature::GrowingCopyTimeout);
         let before = std::mem::take(&mut self.by_range);
         let mut ranges = left.into_iter().peekable();
         self.is_idle_series = ranges.peek().is_some();
@@ -74,9 +79,14 @@ impl Copies {
     }
 
     /// Like [`update`](Self::update), for a partial list that includes all ranges with a learner.
-    pub(in crate::execute) fn update_partly(&mut self, at: Timestamp, some: &[RangeRow]) {
+    pub(in crate::execute) fn update_partly(
+        &mut self,
+        at: Timestamp,
+        release: Capabilities,
+        some: &[RangeRow],
+    ) {
         let before = self.by_range.clone();
-        self.update(at, some);
+        self.update(at, release, some);
         self.is_idle_series = false;
 
         // A range that is not listed has no learner, so a copy that it had counts as failed.
@@ -102,19 +112,23 @@ impl Copies {
 
     /// Returns `true` if so many copies have failed that further ones will probably fail too.
     pub(in crate::execute) fn keep_failing(&self) -> bool {
-        self.failures() >= TRIES
+        self.failures() >= self.tries()
+    }
+
+    fn tries(&self) -> u32 {
+        if self.has_growing_limit { TRIES + TRIES_FOR_GROWING_LIMIT } else { TRIES }
     }
 
     /// Returns the last time at which a copy was seen that may still succeed.
     pub(in crate::execute) fn last_good(&self) -> Option<Timestamp> {
         let keep_failing = self.keep_failing();
-        let is_good = |copy: &&Copy| copy.failures < TRIES && (copy.to.is_some() || !keep_failing);
+        let is_good = |copy: &&Copy| copy.failures < self.tries() && (copy.to.is_some() || !keep_failing);
         self.by_range.values().filter(is_good).map(|copy| copy.seen).max()
     }
 
     /// Returns a range that is being copied now, and the receiving store.
     pub(in crate::execute) fn under_way(&self) -> Option<(RangeId, StoreId)> {
-        let good = self.by_range.iter().filter(|(_, copy)| copy.failures < TRIES);
+        let good = self.by_range.iter().filter(|(_, copy)| copy.failures < self.tries());
         good.filter_map(|(range, copy)| Some((*range, copy.to?))).next()
     }
 
@@ -163,7 +177,11 @@ mod tests {
     fn a_lasting_learner_counts_as_progress() {
         let mut copies = Copies::default();
         for at in 0..100 {
-            copies.update(at_second(at), [&with_learner_on(3, range_on(&[1, 2, 5]))]);
+            copies.update(
+                at_second(at),
+                Capabilities::of_build("V3.2.1"),
+                [&with_learner_on(3, range_on(&[1, 2, 5]))],
+            );
         }
 
         assert_eq!(copies.last_good(), Some(at_second(99)), "even the last poll is progress");
@@ -184,7 +202,7 @@ mod tests {
         for polls in [retries_after_a_pause, alternating_stores] {
             let mut copies = Copies::default();
             for (at, range) in (0..).zip(polls) {
-                copies.update(at_second(at), [range]);
+                copies.update(at_second(at), Capabilities::of_build("V3.2.1"), [range]);
             }
 
             assert_eq!(copies.last_good(), None, "{copies:?}");
@@ -193,7 +211,7 @@ mod tests {
             assert!(failures >= 3, "{copies:?}");
 
             // A further attempt does not count as progress either.
-            copies.update(at_second(10), [&copy_to_3]);
+            copies.update(at_second(10), Capabilities::of_build("V3.2.1"), [&copy_to_3]);
             assert_eq!((copies.last_good(), copies.under_way()), (None, None));
         }
     }
@@ -211,8 +229,12 @@ mod tests {
     /// replica.
     fn fail_a_copy(copies: &mut Copies, range: RangeId, second: Timestamp) {
         let no_range = RangeId(0);
-        copies.update(second, &ranges_while_copying(range));
-        copies.update(at_second(second.as_second() + 1), &ranges_while_copying(no_range));
+        copies.update(second, Capabilities::of_build("V3.2.1"), &ranges_while_copying(range));
+        copies.update(
+            at_second(second.as_second() + 1),
+            Capabilities::of_build("V3.2.1"),
+            &ranges_while_copying(no_range),
+        );
     }
 
     /// A copy that fails immediately is rarely seen, and rarely twice for the same range.
@@ -239,7 +261,7 @@ mod tests {
         fail_a_copy(&mut copies, RangeId(2), at_second(2));
         fail_a_copy(&mut copies, RangeId(3), at_second(4));
 
-        copies.update(at_second(6), &ranges_while_copying(RangeId(4)));
+        copies.update(at_second(6), Capabilities::of_build("V3.2.1"), &ranges_while_copying(RangeId(4)));
 
         assert_eq!(copies.last_good(), Some(at_second(6)), "it may be a long copy that will succeed");
     }
@@ -249,9 +271,17 @@ mod tests {
         let mut copies = Copies::default();
 
         // Stores 3 and 4 each get a learner, which is a replica one second later.
-        copies.update(at_second(0), [&with_learner_on(3, range_on(&[1, 2, 5]))]);
-        copies.update(at_second(1), [&with_learner_on(4, range_on(&[1, 2, 5, 3]))]);
-        copies.update(at_second(2), [&range_on(&[1, 2, 5, 3, 4])]);
+        copies.update(
+            at_second(0),
+            Capabilities::of_build("V3.2.1"),
+            [&with_learner_on(3, range_on(&[1, 2, 5]))],
+        );
+        copies.update(
+            at_second(1),
+            Capabilities::of_build("V3.2.1"),
+            [&with_learner_on(4, range_on(&[1, 2, 5, 3]))],
+        );
+        copies.update(at_second(2), Capabilities::of_build("V3.2.1"), [&range_on(&[1, 2, 5, 3, 4])]);
         assert_eq!(copies.last_good(), Some(at_second(1)), "the last poll that saw a learner");
         assert_eq!(copies.failing().count(), 0);
     }
@@ -259,9 +289,17 @@ mod tests {
     /// Returns the state after two copies of time-series range 7 have succeeded, by second 2.
     fn after_finished_copies_of_a_time_series_range() -> Copies {
         let mut copies = Copies::default();
-        copies.update(at_second(0), [&with_learner_on(3, range_on(&[1, 2, 5]))]);
-        copies.update(at_second(1), [&with_learner_on(4, range_on(&[1, 2, 5, 3]))]);
-        copies.update(at_second(2), [&range_on(&[1, 2, 5, 3, 4])]);
+        copies.update(
+            at_second(0),
+            Capabilities::of_build("V3.2.1"),
+            [&with_learner_on(3, range_on(&[1, 2, 5]))],
+        );
+        copies.update(
+            at_second(1),
+            Capabilities::of_build("V3.2.1"),
+            [&with_learner_on(4, range_on(&[1, 2, 5, 3]))],
+        );
+        copies.update(at_second(2), Capabilities::of_build("V3.2.1"), [&range_on(&[1, 2, 5, 3, 4])]);
         copies
     }
 
@@ -279,7 +317,7 @@ mod tests {
         let mut copies = after_finished_copies_of_a_time_series_range();
 
         let no_ranges = [];
-        copies.update(at_second(3), no_ranges);
+        copies.update(at_second(3), Capabilities::of_build("V3.2.1"), no_ranges);
 
         assert!(copies.last_good().is_none());
         assert!(!copies.are_left_to_scanner());

@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::copies::Copies;
 use crate::rows::RangeRow;
+use crate::topology::release::Capabilities;
 
 /// Counts consecutive samples that agree, spaced by the server's clock.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -178,15 +179,21 @@ impl DrainWatch {
     pub(in crate::execute) fn record_copies<'a>(
         &mut self,
         at: Timestamp,
+        release: Capabilities,
         left: impl IntoIterator<Item = &'a RangeRow>,
     ) {
-        self.copies.update(at, left);
+        self.copies.update(at, release, left);
     }
 
     /// Like [`record_copies`](Self::record_copies), for a list that was cut off after the ranges with a
     /// learner.
-    pub(in crate::execute) fn record_some_copies(&mut self, at: Timestamp, some: &[RangeRow]) {
-        self.copies.update_partly(at, some);
+    pub(in crate::execute) fn record_some_copies(
+        &mut self,
+        at: Timestamp,
+        release: Capabilities,
+        some: &[RangeRow],
+    ) {
+        self.copies.update_partly(at, release, some);
     }
 
     /// Records the bytes that are left, and KWDB's rate limit. If the number has changed, returns the highest

@@ -123,6 +123,8 @@ pub(in crate::execute) struct Started {
     pub is_due: bool,
     /// Number of consecutive inspections that found no process.
     pub absences: u32,
+    /// Number of consecutive inspections at which the members could not connect to it.
+    pub shut_out: u32,
     /// The end of its log, with a heading.
     pub log: Vec<String>,
     pub is_reported: bool,

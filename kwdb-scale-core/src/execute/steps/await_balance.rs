@@ -149,7 +149,7 @@ fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
     let new_nodes = ctx.state.ledger.joined.values().filter_map(|id| ctx.obs.nodes.get(id));
     let new_stores: Vec<StoreId> = new_nodes.flat_map(|node| node.stores.keys().copied()).collect();
     let watched = ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store)));
-    copies.update(ctx.at, watched);
+    copies.update(ctx.at, ctx.plan().capabilities(), watched);
 }
 
 /// Records the unevenness of the counts, and returns the time since the last progress.

@@ -157,9 +157,9 @@ fn wait_unless_stalled(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes:
     if let Some(ranges) = &listed {
         // A list that has reached the limit may be incomplete.
         if ranges.len() < MAX_LISTED as usize {
-            moves.watch.record_copies(ctx.at, ranges);
+            moves.watch.record_copies(ctx.at, ctx.plan().capabilities(), ranges);
         } else {
-            moves.watch.record_some_copies(ctx.at, ranges);
+            moves.watch.record_some_copies(ctx.at, ctx.plan().capabilities(), ranges);
         }
     }
 

@@ -374,7 +374,7 @@ fn wait_unless_stalled(
     hindered: Option<String>,
 ) -> Verdict {
     let limit = ctx.state.policy().stall_after;
-    moves.watch.record_copies(ctx.at, &ranges.without_dead_learners());
+    moves.watch.record_copies(ctx.at, ctx.plan().capabilities(), &ranges.without_dead_learners());
     let idle = moves.watch.idle(ctx.at);
 
     // Most repairs finish before the last member considers the stores dead, so mention that member only when

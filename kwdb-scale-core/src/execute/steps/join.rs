@@ -35,7 +35,7 @@ use crate::observation::{Node, full_survey};
 use crate::policy::PIPE_HEARTBEAT;
 use crate::ports::{Readiness, StoreContent};
 use crate::request::Pace;
-use crate::rows::{NodeRow, Query};
+use crate::rows::{ClusterRow, NodeRow, Query};
 use crate::topology::release::Feature;
 use crate::topology::{Address, HostName, NodeId, RangeId, StartMode};
 
@@ -103,7 +103,7 @@ fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId
     let ids: BTreeSet<RangeId> = short.iter().copied().collect();
     let ranges = ctx.obs.ranges.known().into_iter().flatten().filter(|range| ids.contains(&range.range_id));
     moves.watch.record_count(ctx.at, left);
-    moves.watch.record_copies(ctx.at, ranges);
+    moves.watch.record_copies(ctx.at, ctx.plan().capabilities(), ranges);
 
     if !ctx.looked.can_nudge || pace == Pace::Server {
         return;
@@ -134,13 +134,32 @@ pub(super) fn decide(
     let found = gateway_views(ctx.looked)
         .iter()
         .find_map(|s| s.nodes().and_then(|rows| find_new_node(ctx.state, rows, host, address)).cloned());
-    match found {
-        Some(row) => match prove_membership(ctx, work, host, address, mode, &row) {
-            Ok(outcome) => Verdict::Done(outcome),
-            Err(verdict) => verdict,
-        },
-        None => start_node(ctx, work, host, address, mode, join),
+    let Some(row) = found else { return start_node(ctx, work, host, address, mode, join) };
+
+    let verdict = match prove_membership(ctx, work, host, address, mode, &row) {
+        Ok(outcome) => return Verdict::Done(outcome),
+        Err(verdict) => verdict,
+    };
+
+    // KWDB opens its last port after it has got an id, so a listed node can still fail to start.
+    let act = start_action(host, address, mode, join);
+    let is_unheard = matches!(verdict, Verdict::Wait(_)) && own_answer(ctx, host).is_none();
+    if !is_unheard || !ctx.state.ledger.attempted {
+        work.started = Started::default();
+    } else if started::has_exited(ctx, &mut work.started, host, &act) {
+        let message = format!("the node on host {host} joined as {}, and then exited", row.node_id);
+        let next = vec![
+            format!("read the node's log on host {host}, and fix the cause"),
+            "start the node again on its store, as status advises, and resume the operation; or undo it"
+                .to_owned(),
+        ];
+        return Verdict::stop_with(StopReason::ActFailed, message, work.started.log.clone(), next);
     }
+    verdict
+}
+
+fn start_action(host: &HostName, address: &Address, mode: &StartMode, join: &[Address]) -> Act {
+    Act::Start { host: host.clone(), address: address.clone(), mode: mode.clone(), join: join.to_vec() }
 }
 
 /// Starts the node unless it was already started. Called while no new node is at the address.
@@ -156,9 +175,11 @@ fn start_node(
         return Verdict::Wait("a member to list the nodes".into());
     }
 
-    let act =
-        Act::Start { host: host.clone(), address: address.clone(), mode: mode.clone(), join: join.to_vec() };
+    let act = start_action(host, address, mode, join);
     let has_tried_to_start = ctx.state.ledger.attempted;
+    if let Some(stop) = inbound::stop_if_shut_out(ctx, work, host) {
+        return stop;
+    }
     let has_exited = has_tried_to_start && started::has_exited(ctx, &mut work.started, host, &act);
     match &ctx.state.ledger.last {
         Some((Act::Start { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
@@ -315,7 +336,6 @@ fn prove_membership(
     let name = format!("{host} ({id})");
     // The waits that follow may take hours, and need nothing from the host.
     work.inspects_host = false;
-    work.started = Started::default();
 
     require_same_mode_and_build(ctx, row, mode, &name)?;
     let agreeing = require_seen_live(ctx, id, address, &name)?;
@@ -401,13 +421,17 @@ fn require_seen_live(ctx: &Ctx<'_>, id: NodeId, address: &Address, name: &str) -
     Ok(agreeing)
 }
 
+/// Returns what the node on `host` has said of itself in this poll.
+fn own_answer(ctx: &Ctx<'_>, host: &HostName) -> Option<ClusterRow> {
+    let entry = ctx.state.ledger.plan.request.inventory.hosts.get(host)?;
+    let sql_address = entry.sql_address.as_ref().unwrap_or(&entry.address);
+    gateway_views(ctx.looked).into_iter().find(|view| view.gateway == sql_address)?.cluster().cloned()
+}
+
 /// Requires that the host itself answers SQL, as node `id` of the planned cluster.
 fn require_own_sql_answer(ctx: &Ctx<'_>, host: &HostName, id: NodeId, name: &str) -> Result<(), Verdict> {
     let plan = &ctx.state.ledger.plan;
-    let entry = plan.request.inventory.hosts.get(host);
-    let sql_address = entry.map(|entry| entry.sql_address.as_ref().unwrap_or(&entry.address));
-    let own_view = gateway_views(ctx.looked).into_iter().find(|view| Some(view.gateway) == sql_address);
-    let Some(answer) = own_view.and_then(|view| view.cluster()) else {
+    let Some(answer) = own_answer(ctx, host) else {
         return Err(Verdict::Wait(format!("{name} to answer SQL itself")));
     };
 

@@ -345,7 +345,9 @@ impl KwbaseHost {
     }
 
     pub(crate) fn listen_flags(&self) -> ListenFlags {
+        let extra = Arguments::parse(&[vec!["kwbase".to_owned()], self.extra_flags.clone()].concat());
         ListenFlags {
+            mysql: extra.get("mysql-addr").map(Address::new),
             rpc: self.listen_addr.clone(),
             sql: self.sql_addr.clone(),
             http: self.http_addr.clone(),

@@ -109,6 +109,9 @@ fn identity_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Res
         ("locality", Vec::from_iter(locality)),
         ("join", vec![Vec::from_iter(join.iter().map(Address::as_str)).join(",")]),
     ];
+    if let Some(mysql) = host.listen_flags().mysql.or_else(|| like_model("mysql-addr", None)) {
+        flags.push(("mysql-addr", vec![mysql.to_string()]));
+    }
     if !host.attrs.is_empty() {
         flags.push(("attrs", vec![host.attrs.join(":")]));
     }

@@ -10,6 +10,7 @@ use crate::host_facts::logout::Logout;
 use crate::host_facts::{DEFAULT_STORE, Limit, Setup, StartLine, Surroundings, text};
 use crate::start_command::compose::{Compose, ComposeCommand};
 use crate::start_command::{Arguments, Environment, LISTENERS, SharedFlags, file_name, is_in_shell, split};
+use crate::topology::{Address, PORT, join_address, with_port};
 use crate::util::canonical::sha256_hex;
 
 /// Defines the shell functions `environment`, `compose` and `drop_ins`.
@@ -165,6 +166,29 @@ fn compose_file(facts: &Facts<'_>) -> Option<Compose> {
     facts.one("compose").filter(|text| !text.is_empty()).map(Compose::parse)
 }
 
+/// Returns the addresses of the nodes that the unit's stop commands shut down or drain.
+fn stop_targets(facts: &Facts<'_>) -> Vec<Address> {
+    let commands = facts.all("unit").iter().filter(|line| line.starts_with("ExecStop"));
+    let arguments = commands.map(|line| Launch::of_unit(line, unit_environment(facts)).words);
+    arguments.filter_map(|words| stop_target(&words)).collect()
+}
+
+fn stop_target(words: &[String]) -> Option<Address> {
+    let kwbase = words.iter().position(|word| file_name(word).starts_with("kwbase"))?;
+    let command = words.get(kwbase..)?;
+    if !command.iter().any(|word| word == "quit" || word == "drain") {
+        return None;
+    }
+
+    let arguments = Arguments::parse(command);
+    let of_url =
+        arguments.get("url").and_then(|url| url.split('/').nth(2)?.split('?').next()?.rsplit('@').next());
+    let address = Address::new(text(arguments.get("host").or(of_url).unwrap_or("localhost")));
+    let (host, _) = with_port(&address);
+    let port = arguments.get("port").and_then(|port| port.parse().ok()).or(address.port());
+    Some(join_address(&host, port.unwrap_or(PORT)))
+}
+
 /// Returns the SHA-256 of each setting that `--install` would copy from this host, by names such as `--cache`
 /// or `LimitNOFILE`. A check compares them to find members that are set up differently from the model.
 fn setting_digests(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTreeMap<String, String> {
@@ -244,6 +268,7 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
         mapping: file.as_ref().map(Compose::mapping),
         settings: setting_digests(facts, command, file.as_ref()),
+        stop_targets: stop_targets(facts),
         is_unstarted: facts.one("unstarted").is_some(),
         ..Setup::default()
     }

@@ -1,7 +1,7 @@
 # Reports the variables of a unit that `systemctl show` does not print: those of the service manager, and the environment files.
 # The argument is the output of `systemctl show`. Nothing is read for a command that uses no variables.
 environment() {
-  printf '%s\n' "$1" | grep -q -e '^ExecStart=.*[$]' -e '^ExecStart=.*docker[- ]compose' || return 0
+  printf '%s\n' "$1" | grep -q -e '^ExecStart=.*[$]' -e '^ExecStop.*=.*kwbase.*[$]' -e '^ExecStart=.*docker[- ]compose' || return 0
   emit "Kmanager-environment $(bound systemctl show-environment 2>/dev/null </dev/null)"
   unit_user=$(printf '%s\n' "$1" | sed -n 's/^User=//p')
   [ -z "$unit_user" ] || emit "Kunit-account $(bound getent passwd "$unit_user" 2>/dev/null </dev/null | cut -d : -f 1,6,7)"

@@ -35,7 +35,8 @@ done
 emit 'Kdeploy-looked yes'
 if ! command -v systemctl >/dev/null 2>&1; then emit 'Kunit-state absent'
 elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p MainPID -p User -p ExecStart \
-  -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -p ExecStartPre -p LimitNOFILE -p LimitMEMLOCK \
+  -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -p ExecStartPre -p ExecStop -p ExecStopPost \
+  -p LimitNOFILE -p LimitMEMLOCK \
   -p WantedBy -p RequiredBy -p TriggeredBy -p BoundBy -p ConsistsOf -p StateDirectory \
   -p RuntimeDirectory -p CacheDirectory -p LogsDirectory -p ConfigurationDirectory \
   -p FragmentPath -p DropInPaths -p WorkingDirectory -p CPUQuotaPerSecUSec -p MemoryMax -- "$service" 2>/dev/null </dev/null) &&

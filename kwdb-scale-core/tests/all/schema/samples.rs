@@ -439,7 +439,7 @@ pub(super) fn sample_events() -> Vec<Progress> {
         Progress::Replicas { left: 55, of: 55, per_minute: 0.0, eta: None },
         Progress::Spread { ranges: 21, of: 43, eta: None },
         Progress::Spread { ranges: 42, of: 43, eta: Some(SignedDuration::from_secs(20)) },
-        Progress::Waiting { waiting_for: "w".into(), until: now() },
+        Progress::Waiting { lacks_member: true, waiting_for: "w".into(), until: now() },
         Progress::WaitReason { reason: WaitReason::Replicas { nodes: vec![NodeId(5)], left: 40 } },
         Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
         Progress::Note { text: "t".into() },

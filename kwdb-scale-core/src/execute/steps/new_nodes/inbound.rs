@@ -1,7 +1,7 @@
 //! Tests whether the members can connect to a node that has started.
 //!
-//! The node joins over connections that it opens itself. And before it listens, a firewall that rejects the
-//! members looks the same as a free port.
+//! Before the node listens, a firewall that rejects the members looks the same as a free port. Without
+//! [`Feature::DialBack`], the node then joins over connections that it opens itself. With it, the node never joins.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,14 @@ use crate::execute::state::work::Joining;
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, PortState};
+use crate::journal::StopReason;
 use crate::observation::{Reach, Service};
 use crate::topology::release::Feature;
-use crate::topology::{Address, HostName};
+use crate::topology::{Address, HostName, PORT};
 use crate::warning::{Warning, WarningKind};
+
+/// A member remembers a failed call back for 10 s, so a port that has just been opened needs that long.
+const INSPECTIONS_UNTIL_SHUT_OUT: u32 = 3;
 
 pub(in crate::execute) fn add_connection_tests(
     state: &State,
@@ -25,7 +29,8 @@ pub(in crate::execute) fn add_connection_tests(
     host: &HostName,
     look: &mut Look,
 ) {
-    if !work.reads_health || work.is_inbound_done {
+    let may_be_shut_out = work.started.is_due && state.ledger.plan.capabilities().has(Feature::DialBack);
+    if work.is_inbound_done || !(work.reads_health || may_be_shut_out) {
         return;
     }
     let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host) else { return };
@@ -39,6 +44,49 @@ pub(in crate::execute) fn add_connection_tests(
         look.hosts.push(host.clone());
     }
     look.inbound = sources.into_iter().map(|source| (source, targets.clone())).collect();
+}
+
+/// Returns a stop if the started node cannot join, because the members cannot connect back to it.
+pub(in crate::execute) fn stop_if_shut_out(
+    ctx: &Ctx<'_>,
+    work: &mut Joining,
+    host: &HostName,
+) -> Option<Verdict> {
+    if !work.started.is_due {
+        return None;
+    }
+    let facts = ctx.looked.hosts.get(host)?.known()?;
+    let address = &ctx.state.ledger.plan.request.inventory.hosts.get(host)?.address;
+
+    let tests = Vec::from_iter(facts.setup.inbound.iter().filter(|test| test.service == Service::Rpc));
+    let blocked = Vec::from_iter(tests.iter().filter_map(|test| {
+        Some(format!("host {} cannot connect to it ({})", test.from, symptom(facts, test)?))
+    }));
+    // Only a line of its log shows it if no member's host can make a test.
+    let is_shut_out = if tests.iter().any(|test| test.state.known().is_some()) {
+        !blocked.is_empty() && node_listens(facts, address)
+    } else {
+        facts.log_end.iter().any(|line| line.contains("dialback"))
+    };
+
+    work.started.shut_out = if is_shut_out { work.started.shut_out + 1 } else { 0 };
+    if work.started.shut_out < INSPECTIONS_UNTIL_SHUT_OUT {
+        return None;
+    }
+
+    let message =
+        format!("the node on host {host} cannot join, because the members cannot connect back to {address}");
+    let port = address.port().unwrap_or(PORT);
+    let next = vec![format!(
+        "open TCP port {port} of host {host} for all members, and resume the operation; the node still runs, and \
+         joins by itself"
+    )];
+    Some(Verdict::stop_with(
+        StopReason::GateClosed,
+        message,
+        [blocked, work.started.log.clone()].concat(),
+        next,
+    ))
 }
 
 /// Returns a wait from when a port is seen blocked until it is seen open. A repair only warns.

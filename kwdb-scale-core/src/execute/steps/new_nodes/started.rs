@@ -1,4 +1,4 @@
-//! Finds a node that was started in the cluster, and watches its process and its log until then.
+//! Finds a node that was started in the cluster, and watches its process and its log until it answers.
 
 use crate::execute::event::{Begun, Look};
 use crate::execute::state::State;

@@ -13,6 +13,7 @@ use crate::execute::state::{Occasion, State};
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::host_facts::HostFacts;
+use crate::journal::Ledger;
 use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
 use crate::observation::{Mismatch, Observation};
 use crate::plan::{Plan, Step};
@@ -290,10 +291,15 @@ pub(in crate::execute) fn require_listeners<'a>(
 
 /// Returns the members that have gone down since the plan was made, including those that the operation added.
 pub(in crate::execute) fn fallen_members(ctx: &Ctx<'_>) -> Vec<NodeId> {
-    let ledger = &ctx.state.ledger;
-    let planned = ledger.plan.fingerprint.nodes.iter().filter(|(_, node)| node.class == NodeClass::Member);
-    let expected: Vec<&NodeId> = planned.map(|(id, _)| id).chain(ledger.joined.values()).collect();
-    ctx.obs.of_class(NodeClass::Dead).map(|node| node.id).filter(|id| expected.contains(&id)).collect()
+    ctx.state.ledger.fallen_members(ctx.obs)
+}
+
+impl Ledger {
+    pub(in crate::execute) fn fallen_members(&self, obs: &Observation) -> Vec<NodeId> {
+        let planned = self.plan.fingerprint.nodes.iter().filter(|(_, node)| node.class == NodeClass::Member);
+        let expected: Vec<&NodeId> = planned.map(|(id, _)| id).chain(self.joined.values()).collect();
+        obs.of_class(NodeClass::Dead).map(|node| node.id).filter(|id| expected.contains(&id)).collect()
+    }
 }
 
 fn describe_pending_action(ctx: &Ctx<'_>) -> String {
