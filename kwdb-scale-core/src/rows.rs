@@ -118,6 +118,8 @@ pub enum Query {
     /// The columns and tags of every time-series table in this database, from `information_schema.columns`
     /// and `kwdb_internal.kwdb_attributes`. Those of a table are in their order, so its timestamp is first.
     Columns(String),
+    /// The shape of every time-series table, summed up by the server from `information_schema`.
+    Tables,
     /// The ranges whose replicas or bounds have changed, from `system.rangelog`, and how far back that log
     /// reaches. Unlike the descriptors, it shows a replica that has left a store and returned.
     RangeLog {
@@ -173,6 +175,8 @@ pub enum Rows {
     Retentions(Vec<u64>),
     /// Answer to [`Query::Columns`].
     Columns(Vec<ColumnRow>),
+    /// Answer to [`Query::Tables`].
+    Tables(Vec<TableRow>),
     /// Answer to [`Query::RangeLog`].
     RangeLog(RangeLog),
 }
@@ -498,6 +502,63 @@ impl ColumnRow {
             is_primary_tag: false,
             partition_days: None,
         }
+    }
+}
+
+/// See [`Query::Tables`]. Tags are no columns here.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct TableRow {
+    /// Its database.
+    pub database: String,
+    /// Its name.
+    pub name: String,
+    /// `true` if it was created with `CREATE SPARSE TABLE`.
+    pub is_sparse: bool,
+    /// The number of its columns, including the timestamp.
+    pub columns: u64,
+    /// The bytes of a row in the columns of a fixed length.
+    pub fixed_bytes: u64,
+    /// The most bytes of a row in the other columns.
+    pub variable_bytes: u64,
+    /// Set if a column or a tag has been dropped.
+    pub gaps: Option<ColumnIds>,
+}
+
+/// The ids of a table's columns. `CREATE TABLE` numbers them from 1, and then its tags. No id is used again.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ColumnIds {
+    /// The ids of all columns.
+    pub all: BTreeSet<u64>,
+    /// The ids of the columns that can be NULL.
+    pub nullable: BTreeSet<u64>,
+    /// The ids of the columns of a variable length.
+    pub variable: BTreeSet<u64>,
+    /// The lowest id of a tag.
+    pub first_tag: u64,
+}
+
+impl TableRow {
+    /// Returns `true` if `range` belongs to this table.
+    pub fn has(&self, range: &RangeRow) -> bool {
+        range.database.as_ref() == Some(&self.database) && range.table.as_ref() == Some(&self.name)
+    }
+
+    /// Returns `true` if a release with [`Defect::FalsifiesNulls`](crate::topology::release::Defect::FalsifiesNulls)
+    /// may turn some of its NULLs into zeros.
+    ///
+    /// KWDB looks up whether a column can be NULL by its present place, but in the schema under which the row was
+    /// written (ts_blkspan_type_convert.cpp). So a column is harmed if it has moved into a place that a `NOT NULL` one
+    /// had. Nothing shows whether a dropped column was such a one, but a column that was added later never is.
+    pub(crate) fn has_endangered_nulls(&self) -> bool {
+        let Some(ids) = &self.gaps else { return false };
+        (1..).zip(&ids.all).any(|(place, id)| {
+            let mut earlier_owners = place..(*id).min(ids.first_tag);
+            ids.nullable.contains(id)
+                && !ids.variable.contains(id)
+                && earlier_owners.any(|owner| !ids.nullable.contains(&owner))
+        })
     }
 }
 

@@ -10,7 +10,6 @@ use crate::assess::{Membership, copies_series};
 use crate::comparison::series_ranges;
 use crate::observation::Observation;
 use crate::request::Request;
-use crate::topology::release::Feature;
 
 /// The name of the check, and of the risk, that too many nodes join or leave together.
 pub(crate) const AT_ONCE_CHECK: &str = "nodes-at-once";
@@ -20,7 +19,7 @@ const WITNESSES: usize = 2;
 
 /// Returns how many nodes may join or leave together, if `change` has more than that.
 pub(super) fn exceeded_limit(obs: &Observation, change: &Membership) -> Option<usize> {
-    if !obs.capabilities().has(Feature::RowCounts) || !copies_series(obs, change) {
+    if !copies_series(obs, change) {
         return None;
     }
 

@@ -9,6 +9,7 @@ use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::gone::is_down;
 use crate::observation::health::{RangeHealth, range_health};
+use crate::observation::unpacking::Unpacking;
 use crate::observation::zone::ZoneSet;
 use crate::observation::{HostMap, Mismatch, Node, Observation};
 use crate::policy::Policy;
@@ -49,6 +50,7 @@ pub(crate) struct Context<'a> {
     /// In a round of a one-by-one replacement, the `staying` nodes that a later round removes.
     pub(super) leaving_later: BTreeSet<NodeId>,
     flow: OnceCell<Flow>,
+    unpacking: OnceCell<Option<Unpacking>>,
     /// Expected number of table replicas on each member once the cluster is balanced, before and after the
     /// change.
     settled: OnceCell<[BTreeMap<Member, f64>; 2]>,
@@ -86,6 +88,7 @@ impl<'a> Context<'a> {
             newcomers: BTreeMap::new(),
             leaving_later: BTreeSet::new(),
             flow: OnceCell::new(),
+            unpacking: OnceCell::new(),
             settled: OnceCell::new(),
         }
     }
@@ -233,6 +236,13 @@ impl<'a> Context<'a> {
         let peer_replicas: f64 = peers.iter().filter_map(|peer| before.get(&Member::Node(peer.id))).sum();
         let new_host_replicas = after.get(&Member::Host(host.clone()))?;
         (peer_replicas > 0.0).then(|| (bytes as f64 * new_host_replicas / peer_replicas).round() as u64)
+    }
+
+    /// Returns `None` if the copies of time-series ranges are as large as their source.
+    pub(super) fn unpacking(&self) -> Option<&Unpacking> {
+        let series = &self.details.series;
+        let tables = series.tables.known().map_or(&[][..], Vec::as_slice);
+        self.unpacking.get_or_init(|| Unpacking::of(self.obs, tables, &series.blocks)).as_ref()
     }
 
     pub(crate) fn disks(&self) -> Disks<'_> {

@@ -9,7 +9,7 @@ use crate::comparison::{Comparison, Crash};
 use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
-use crate::rows::{ConnectionsRow, Query, Rows, SizeRow, StartFlagsRow, StreamRow};
+use crate::rows::{BlocksRow, ConnectionsRow, Query, Rows, SizeRow, StartFlagsRow, StreamRow, TableRow};
 use crate::topology::release::Feature;
 use crate::topology::version::Version;
 use crate::topology::{Address, ClusterId, HostName, Locality, NodeId};
@@ -32,6 +32,8 @@ const NO_REPLY: &str = "the source of facts has not answered that query";
 pub struct Details {
     /// The answers of the cluster.
     pub queried: QueriedFacts,
+    /// The facts about time-series tables, as far as the defects of the release make them matter.
+    pub series: SeriesFacts,
     /// The facts from the caller's journals, which the cluster does not record.
     pub journals: JournalFacts,
     /// The caller's configuration, which checks compare with the cluster.
@@ -58,6 +60,22 @@ pub struct QueriedFacts {
     pub sizes: Fact<Vec<SizeRow>>,
     /// The open SQL connections of every node.
     pub connections: Fact<Vec<ConnectionsRow>>,
+}
+
+/// The [`Details`] of time-series tables. Their queries take longer with each table.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct SeriesFacts {
+    /// The shape of every time-series table.
+    pub tables: Fact<Vec<TableRow>>,
+    /// The blocks of each time-series database that could be measured.
+    pub blocks: BTreeMap<String, Vec<BlocksRow>>,
+}
+
+impl Default for SeriesFacts {
+    fn default() -> Self {
+        Self { tables: Fact::unknown(NO_REPLY), blocks: BTreeMap::new() }
+    }
 }
 
 /// The [`Details`] that only the journals show.

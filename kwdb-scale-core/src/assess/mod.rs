@@ -31,7 +31,7 @@ pub(crate) use batches::{AT_ONCE_CHECK, most_at_once};
 use checks::Subject;
 pub use checks::copies_series;
 pub use checks::survives_loss_of_a_zone;
-pub use checks::{Check, catalogue, risks};
+pub use checks::{Check, FALSE_NULLS_CHECK, catalogue, risks};
 pub(crate) use checks::{
     FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, UNKNOWN_JOBS, When,
     advise_longer_counts, advise_rewrite, balances_series, describe_unknown_jobs, enables_unit,

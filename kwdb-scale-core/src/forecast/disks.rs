@@ -1,5 +1,6 @@
 //! Estimates disk usage before and after a plan. Unlike KWDB's own figure, this counts all files on a disk.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::bytes::{Holdings, display_name, sum_if_known, used_bytes};
 use super::data::{Moves, remaining_members};
 use crate::assess::{Disk, Disks, Member, store_disks, without_reserved_blocks};
+use crate::comparison::series_ranges;
 use crate::fact::Fact;
+use crate::observation::unpacking::Unpacking;
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
 use crate::topology::{HostName, NodeId};
@@ -89,9 +92,12 @@ pub(super) fn estimate(
     plan: &Plan,
     moves: &Fact<Moves>,
     holdings: &Holdings,
+    unpacking: Option<&Unpacking>,
 ) -> Fact<Vec<DiskUse>> {
     match moves {
-        Fact::Known(moves) => disk_uses(obs, plan, moves, holdings).map_or_else(Fact::Unknown, Fact::Known),
+        Fact::Known(moves) => {
+            disk_uses(obs, plan, moves, holdings, unpacking).map_or_else(Fact::Unknown, Fact::Known)
+        }
         Fact::Unknown(why) => Fact::Unknown(why.clone()),
     }
 }
@@ -102,6 +108,7 @@ fn disk_uses(
     plan: &Plan,
     moves: &Moves,
     holdings: &Holdings,
+    unpacking: Option<&Unpacking>,
 ) -> Result<Vec<DiskUse>, String> {
     let staying = &remaining_members(obs, plan);
     let hosts = HostMap::new(obs, &plan.request.inventory);
@@ -122,7 +129,10 @@ fn disk_uses(
         DataBytes::on_nodes(staying, plan, holdings)?
     };
     let balanced = held.plus(arriving).times(1.0 + moves.added);
-    let estimator = Estimator { hosts: &hosts, plan, moves, holdings, staying, arriving, balanced };
+    let growth = unpacking
+        .map(|unpacking| growth_of_copies(obs, plan, moves, &leaving, unpacking))
+        .unwrap_or_default();
+    let estimator = Estimator { hosts: &hosts, plan, moves, holdings, staying, arriving, balanced, growth };
 
     let mut uses = Vec::new();
     for node in staying {
@@ -135,6 +145,32 @@ fn disk_uses(
         uses.extend(estimator.new_host_use(host));
     }
     Ok(uses)
+}
+
+/// Returns the bytes by which the time-series copies on each receiver outgrow their source.
+fn growth_of_copies(
+    obs: &Observation,
+    plan: &Plan,
+    moves: &Moves,
+    leaving: &[&Node],
+    unpacking: &Unpacking,
+) -> BTreeMap<Member, f64> {
+    let ranges = Vec::from_iter(series_ranges(obs));
+    let per_range = |replicas: usize| replicas as f64 / ranges.len().max(1) as f64;
+    let all = per_range(ranges.iter().map(|range| range.replicas.len()).sum());
+    let left =
+        per_range(leaving.iter().map(|node| ranges.iter().filter(|range| node.holds(range)).count()).sum());
+
+    let mut growth = BTreeMap::new();
+    for (member, shares) in &moves.shares {
+        let share = match member {
+            Member::Host(_) => all * shares.of_data,
+            Member::Node(_) if plan.change.add.is_empty() => left * moves.kept * shares.of_leaving,
+            Member::Node(_) => 0.0,
+        };
+        growth.insert(member.clone(), unpacking.on_receiver(share).growth as f64);
+    }
+    growth
 }
 
 /// Bytes of data, by the kind of disk that holds them.
@@ -176,9 +212,14 @@ struct Estimator<'a> {
     arriving: DataBytes,
     /// The data that is spread over all members if nodes join.
     balanced: DataBytes,
+    growth: BTreeMap<Member, f64>,
 }
 
 impl Estimator<'_> {
+    fn growth_on(&self, member: &Member) -> f64 {
+        self.growth.get(member).copied().unwrap_or(0.0)
+    }
+
     fn node_use(&self, node: &Node, role: Role) -> Result<Option<DiskUse>, String> {
         let mut uses = self.store_uses(node, role)?;
         uses.extend(self.series_disk_use(node, role));
@@ -203,6 +244,9 @@ impl Estimator<'_> {
         let arriving = self.arriving.in_stores / stores;
         let balanced = self.balanced.in_stores / stores;
 
+        let has_series_disk = matches!(Disks::new(hosts).of_series(node), Ok(Some(series)) if series.is_own);
+        let growth = if has_series_disk { 0.0 } else { self.growth_on(&Member::Node(node.id)) / stores };
+
         let mut uses = Vec::new();
         for (disk, store) in Disks::new(hosts).as_host_sees(node).into_iter().zip(node.stores.values()) {
             let disk = match disk {
@@ -213,7 +257,7 @@ impl Estimator<'_> {
 
             let held = store.status.used.unwrap_or(0) as f64 * movable_fraction;
             let gain = self.bytes_gained(node, role, held, arriving, balanced, freed);
-            let (now, after) = percent_before_and_after(disk, gain);
+            let (now, after) = percent_before_and_after(disk, gain + growth);
             uses.push(DiskUse { node: Some(node.id), host: None, role, directory: None, now, after });
         }
         Ok(uses)
@@ -229,7 +273,8 @@ impl Estimator<'_> {
         let balanced = self.balanced.on_series_disks;
         // Time-series files stay until a vacuum, so balancing frees nothing.
         let freed = 0.0;
-        let gain = self.bytes_gained(node, role, held, arriving, balanced, freed);
+        let gain = self.bytes_gained(node, role, held, arriving, balanced, freed)
+            + self.growth_on(&Member::Node(node.id));
 
         // Several nodes may share this disk. Each is assumed to gain as much as this one.
         let nodes_on_disk = disks.sharing(node, self.staying.iter().copied()) as f64;
@@ -274,8 +319,11 @@ impl Estimator<'_> {
         let has_series_disk = Disks::new(self.hosts).of_new_host(host).is_ok_and(|disk| disk.is_own);
 
         let series_in_stores = if has_series_disk { 0.0 } else { self.balanced.on_series_disks };
-        let share = self.moves.shares_of(&Member::Host(host.clone())).of_data;
-        let gain_per_disk = (self.balanced.in_stores + series_in_stores) * share / disks.len() as f64;
+        let member = Member::Host(host.clone());
+        let growth = if has_series_disk { 0.0 } else { self.growth_on(&member) };
+        let gain =
+            (self.balanced.in_stores + series_in_stores) * self.moves.shares_of(&member).of_data + growth;
+        let gain_per_disk = gain / disks.len() as f64;
 
         let (now, after) = disks
             .iter()

@@ -11,8 +11,9 @@ use crate::observation::volume::sample_query;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::request::Pace;
-use crate::rows::{BlocksRow, MoveRow, Query, RangeKind, Rows, SizeRow};
+use crate::rows::{BlocksRow, MoveRow, Query, RangeKind, Rows, SizeRow, TableRow};
 use crate::topology::ClusterId;
+use crate::topology::release::Defect;
 
 /// Measurements of a cluster that improve a forecast.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -33,6 +34,9 @@ pub struct Measured {
     /// The blocks of each time-series database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) blocks: BTreeMap<String, Vec<BlocksRow>>,
+    /// The shapes of the time-series tables. Read only if receivers unpack their copies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) tables: Vec<TableRow>,
 }
 
 impl Default for Measured {
@@ -43,6 +47,7 @@ impl Default for Measured {
             sizes: Vec::new(),
             ranges: Vec::new(),
             blocks: BTreeMap::new(),
+            tables: Vec::new(),
         }
     }
 }
@@ -68,6 +73,9 @@ impl Measured {
                 [RangeKind::TimeSeries, RangeKind::Relational].map(|kind| sample_query(ranges, kind)),
             );
             queries.extend(databases.into_iter().flatten().cloned().map(Query::Blocks));
+            if observation.capabilities().suffers(Defect::UnpacksCopies) {
+                queries.push(Query::Tables);
+            }
         }
         queries
     }
@@ -76,6 +84,7 @@ impl Measured {
     pub fn record(&mut self, query: Query, rows: Rows) {
         match (query, rows) {
             (_, Rows::Sizes(sizes)) => self.sizes = sizes,
+            (_, Rows::Tables(tables)) => self.tables = tables,
             (Query::Moves { ranges, .. }, Rows::Moves(rows)) => {
                 // Each answer also lists the ranges that are being copied.
                 self.ranges.extend(rows.into_iter().filter(|row| ranges.contains(&row.range.range_id)));

@@ -22,6 +22,7 @@ pub use measured::{Former, Measured};
 use crate::fact::Fact;
 use crate::journal::{Estimate, StepTime};
 use crate::observation::Observation;
+use crate::observation::unpacking::Unpacking;
 use crate::plan::{Plan, Step};
 use crate::policy::RECOVERY_RATE;
 use crate::request::Rate;
@@ -91,7 +92,8 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let holdings = bytes::Holdings::new(observation, plan, &measured);
     let moves = data::Moves::estimate(observation, plan, &holdings);
     let amount = data::amount_sent(observation, plan, &moves, &holdings);
-    let disks = disks::estimate(observation, plan, &moves, &holdings);
+    let unpacking = Unpacking::of(observation, &measured.tables, &measured.blocks);
+    let disks = disks::estimate(observation, plan, &moves, &holdings, unpacking.as_ref());
 
     let duration_at = |rate: Option<Rate>| {
         let rate = rate.map(Rate::bytes_per_second);

@@ -12,6 +12,7 @@ mod means;
 pub(crate) mod roll_call;
 pub mod shrinking;
 pub mod sighting;
+pub(crate) mod unpacking;
 pub(crate) mod volume;
 pub(crate) mod zone;
 

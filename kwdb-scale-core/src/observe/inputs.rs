@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::{ObserveOptions, observe_hosts};
+use super::{ObserveOptions, observe_hosts, series};
 use crate::assess::details::{Details, QueriedFacts};
 use crate::assess::{Assessment, Finding, Input, When, for_observation, refuse_warnings, run_checks};
 use crate::comparison::Comparison;
@@ -122,6 +122,9 @@ async fn check_and_try_stops(
     request: &Request,
     policy: &Policy,
 ) -> Assessment {
+    if Input::Series.is_needed(when) {
+        series::complete(&mut details.series, &*ports.facts, observation, request).await;
+    }
     let assessment = run_checks(when, observation, details, request, policy);
 
     // The dry run executes commands on hosts, and after another refusal its errors would add nothing.

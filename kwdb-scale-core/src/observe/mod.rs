@@ -10,6 +10,7 @@ pub(crate) mod inputs;
 mod observer;
 pub(crate) mod reach;
 mod seeds;
+mod series;
 mod survey;
 
 use std::sync::Arc;
@@ -24,12 +25,14 @@ pub use self::hosts::observe_hosts;
 pub use self::inputs::{Caller, check_for_plan};
 pub use self::observer::Observer;
 pub use self::seeds::{SeedAnswers, SeedRules};
+pub use self::series::observe_tables;
 pub use self::survey::survey;
 use crate::assess::details::{Details, QueriedFacts};
 use crate::observation::Observation;
 use crate::observation::roll_call::{self, RollCall};
 use crate::ports::{CertificateControl, FactSource, NodeLifecycle, Ports};
 use crate::request::{Inventory, Request};
+use crate::topology::release::Defect;
 use crate::topology::{NodeClass, NodeId};
 
 impl Ports {
@@ -110,5 +113,10 @@ pub async fn observe_details(facts: &dyn FactSource, observation: &Observation) 
         replies.extend(reply_if_supported(gateway, query, facts.fetch(gateway, query).await));
     }
     let queried = QueriedFacts::build(observation, &replies);
-    Details { queried, transient_errors: awaited.transient_errors(), ..Details::default() }
+    let mut details = Details::from(queried);
+    // Without the tables, a change would be refused there.
+    if observation.capabilities().suffers(Defect::FalsifiesNulls) {
+        details.series.tables = observe_tables(&facts, observation).await;
+    }
+    Details { transient_errors: awaited.transient_errors(), ..details }
 }

@@ -119,14 +119,18 @@ impl Cells<'_> {
 
     /// Parses a required list of store ids such as `{1,2,3}`.
     pub(super) fn store_ids(&self, column: &str) -> Result<Vec<StoreId>, StatementError> {
-        let list = self.parse_with(column, "a list of the form {1,2,3}", |text| {
+        let ids = self.ids(column)?.ok_or_else(|| self.no_value_error(column))?;
+        Ok(ids.into_iter().map(StoreId).collect())
+    }
+
+    pub(super) fn ids<T: FromStr>(&self, column: &str) -> Result<Option<Vec<T>>, StatementError> {
+        self.parse_with(column, "a list of the form {1,2,3}", |text| {
             let inner = text.strip_prefix('{')?.strip_suffix('}')?;
             if inner.is_empty() {
                 return Some(Vec::new());
             }
-            inner.split(',').map(|id| id.trim().parse().ok().map(StoreId)).collect()
-        })?;
-        list.ok_or_else(|| self.no_value_error(column))
+            inner.split(',').map(|id| id.trim().parse().ok()).collect()
+        })
     }
 
     /// Parses a value unless it is NULL or the column is missing. `expected` describes its format in the
@@ -193,6 +197,9 @@ pub(super) fn format_expiration(time: Timestamp) -> String {
 
 /// Formats store ids like an `INT8[]`.
 pub(super) fn format_store_ids(stores: &[StoreId]) -> String {
-    let list = stores.iter().map(|s| s.0.to_string()).collect::<Vec<_>>().join(",");
-    format!("{{{list}}}")
+    format_ids(stores.iter().map(|store| store.0))
+}
+
+pub(super) fn format_ids(ids: impl IntoIterator<Item: ToString>) -> String {
+    format!("{{{}}}", Vec::from_iter(ids.into_iter().map(|id| id.to_string())).join(","))
 }

@@ -18,6 +18,7 @@
 
 mod cell;
 mod row;
+mod tables;
 pub mod touch;
 
 use jiff::Timestamp;
@@ -128,6 +129,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Connections => "connections",
         Query::Retentions => "retentions",
         Query::Columns(_) => "columns",
+        Query::Tables => "tables",
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
         Query::RowCounts(_) => "rows of replicas",
@@ -218,6 +220,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             "is_primary_tag",
             "partition_days",
         ],
+        Query::Tables => tables::COLUMNS,
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::RangeLog { .. } => {
             &["server_time", "present", "oldest", "retention", "range_id", "changed_at"]
@@ -307,6 +310,7 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::Connections => (SELECT_CONNECTIONS.to_owned(), "r.node_id"),
         Query::Retentions => (SELECT_RETENTIONS.to_owned(), "r.table_id"),
         Query::Columns(database) => (select_columns(database), "r.table_id, r.ordinal_position"),
+        Query::Tables => (tables::SELECT.to_owned(), "r.database_name, r.table_name"),
         Query::Sizes => (SELECT_SIZES.to_owned(), "r.store_id"),
         Query::Blocks(database) => (select_blocks(database), "r.node_id"),
         Query::RowCounts(replicas) => (select_row_counts(replicas), "r.place"),
@@ -562,6 +566,7 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Statements,
         Query::Connections,
         Query::Retentions,
+        Query::Tables,
     ];
     candidates.extend(guess_queries_with_arguments(text));
 
@@ -667,6 +672,7 @@ pub fn parse<C: AsRef<str>>(
         Query::RowCounts(_) => Rows::RowCounts(table.parse_rows(row::parse_row_count)?),
         Query::Retentions => Rows::Retentions(table.parse_rows(|cells| cells.required_number("table_id"))?),
         Query::Columns(_) => Rows::Columns(table.parse_rows(row::parse_column)?),
+        Query::Tables => Rows::Tables(table.parse_rows(tables::parse)?),
         Query::Abandoned => Rows::Abandoned(table.parse_rows(row::parse_abandoned)?),
         Query::RangeLog { .. } => Rows::RangeLog(row::parse_range_log(&table)?),
         Query::Connections => Rows::Connections(table.parse_rows(row::parse_connections)?),
@@ -738,6 +744,7 @@ fn encode_cells(rows: &Rows) -> Vec<Vec<Option<String>>> {
         Rows::Blocks(rows) => rows.iter().map(row::blocks_cells).collect(),
         Rows::RowCounts(rows) => rows.iter().map(row::row_count_cells).collect(),
         Rows::Columns(rows) => rows.iter().map(row::column_cells).collect(),
+        Rows::Tables(rows) => rows.iter().map(tables::cells).collect(),
         Rows::Retentions(ids) => ids.iter().map(|id| vec![Some(id.to_string())]).collect(),
         Rows::RangeLog(log) => row::range_log_cells(log),
         Rows::Abandoned(rows) => rows

@@ -233,6 +233,7 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::StartFlags,
         Query::Streams,
         Query::Pipes,
+        Query::Tables,
         Query::Sizes,
         Query::Abandoned,
         Query::Statements,

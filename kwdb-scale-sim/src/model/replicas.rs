@@ -296,6 +296,7 @@ impl Cluster {
         self.replicas_added += 1;
         self.log_change(range_index);
         self.schedule_second_copy(range_index, change);
+        self.unpack_copy(range_index, change.add);
 
         if let Some(replaced) = change.remove {
             self.remove_voter(range_index, replaced);

@@ -56,6 +56,7 @@ impl Cluster {
             // No simulated row expires.
             Query::Retentions => Rows::Retentions(Vec::new()),
             Query::Columns(database) => Rows::Columns(self.column_rows(database)),
+            Query::Tables => Rows::Tables(self.table_rows()),
             Query::Zones => Rows::Zones(self.zone_rows()),
             Query::Jobs => self.unfinished_job_rows(),
             Query::Connections => self.connection_rows(),

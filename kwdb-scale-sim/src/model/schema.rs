@@ -112,6 +112,8 @@ impl Cluster {
             dropped_after: None,
             count_time: 0,
             copy_time: 0,
+            is_sparse: false,
+            has_dropped_column: false,
         });
 
         // The table's ranges are split off the last one.
@@ -292,6 +294,8 @@ impl Cluster {
                 dropped_after: None,
                 count_time: 0,
                 copy_time: 0,
+                is_sparse: false,
+                has_dropped_column: false,
             });
         }
         self.add_range(range, Placement::only_on(store));

@@ -1,16 +1,21 @@
 //! The blocks in which the time-series engine stores and sends rows.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use kwdb_scale_core::rows::{BlocksRow, Query, RangeKind};
+use kwdb_scale_core::rows::{BlocksRow, ColumnIds, Query, RangeKind, TableRow};
+use kwdb_scale_core::topology::release::Defect;
 use kwdb_scale_core::topology::release::Feature;
 use kwdb_scale_core::topology::{NodeId, StoreId};
 
 use super::cluster::Cluster;
-use super::state::{Member, OldFiles, Range};
+use super::settings::PACK_COPIES;
+use super::state::{Member, OldFiles, Range, Table};
 use super::time::{Nanos, nanos};
 use super::types::QueryError;
+
+const UNCOMPACTED_COPIES: usize = 4;
 
 impl Cluster {
     /// Lists a `VACUUM TS DATABASES` among the running statements for this long. It changes no data.
@@ -40,11 +45,62 @@ impl Cluster {
         count: Duration,
         copy: Duration,
     ) -> Result<(), QueryError> {
-        let table = self.find_table(database, table).and_then(|table| self.tables.get_mut(table));
-        let table = table.ok_or(QueryError::NoSuchTable)?;
+        let table = self.table_mut(database, table)?;
         table.count_time = nanos(count);
         table.copy_time = nanos(copy);
         Ok(())
+    }
+
+    /// Lists a time-series table as sparse. That changes nothing else.
+    ///
+    /// # Errors
+    /// Fails if there is no such table.
+    pub fn make_sparse(&mut self, database: &str, table: &str) -> Result<(), QueryError> {
+        self.table_mut(database, table)?.is_sparse = true;
+        Ok(())
+    }
+
+    /// Lists a time-series table as one from which a `NOT NULL` column before a nullable one was dropped. The model
+    /// has no values that a copy could falsify.
+    ///
+    /// # Errors
+    /// Fails if there is no such table.
+    pub fn drop_column(&mut self, database: &str, table: &str) -> Result<(), QueryError> {
+        self.table_mut(database, table)?.has_dropped_column = true;
+        Ok(())
+    }
+
+    fn table_mut(&mut self, database: &str, table: &str) -> Result<&mut Table, QueryError> {
+        self.find_table(database, table)
+            .and_then(|table| self.tables.get_mut(table))
+            .ok_or(QueryError::NoSuchTable)
+    }
+
+    pub(super) fn table_rows(&self) -> Vec<TableRow> {
+        let series = self.ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries);
+        let tables = BTreeSet::from_iter(series.filter_map(|range| range.table));
+        let tables = tables.into_iter().filter_map(|table| self.tables.get(table));
+        tables.filter(|table| !table.database.is_empty()).map(table_row).collect()
+    }
+
+    /// Adds the room that the copy of a range takes beyond its compressed size. Its fourth such copy makes a store
+    /// compact them, and a vacuum does after a day (ts_version.cpp).
+    pub(super) fn unpack_copy(&mut self, range_index: usize, receiver: StoreId) {
+        let packs_copies = self.setting(PACK_COPIES) == Some("true");
+        if packs_copies || !self.config.capabilities().suffers(Defect::UnpacksCopies) {
+            return;
+        }
+
+        let Some(range) = self.ranges.get(range_index) else { return };
+        let files = OldFiles {
+            bytes: range.bytes - self.sent_bytes(range),
+            freed_at: self.now + nanos(Duration::from_hours(24)),
+        };
+        let Some(store) = self.store_mut(receiver).filter(|_| files.bytes > 0) else { return };
+        if store.unpacked.len() >= UNCOMPACTED_COPIES {
+            store.unpacked.clear();
+        }
+        store.unpacked.push(files);
     }
 
     /// Returns the time that a query spends on counting rows. It counts one replica after another.
@@ -132,4 +188,23 @@ impl Cluster {
         }
         row
     }
+}
+
+/// The columns are a timestamp and a `FLOAT8`.
+fn table_row(table: &Table) -> TableRow {
+    let mut row = TableRow::default();
+    row.database.clone_from(&table.database);
+    row.name.clone_from(&table.name);
+    row.is_sparse = table.is_sparse;
+    row.columns = 2;
+    row.fixed_bytes = 16;
+
+    if table.has_dropped_column {
+        let mut ids = ColumnIds::default();
+        ids.all = [1, 3].into();
+        ids.nullable = [3].into();
+        ids.first_tag = 4;
+        row.gaps = Some(ids);
+    }
+    row
 }

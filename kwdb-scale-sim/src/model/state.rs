@@ -121,6 +121,8 @@ pub(crate) struct Store {
     pub(crate) leftovers: u32,
     /// The files of time-series ranges that have moved away.
     pub(crate) old_files: Vec<OldFiles>,
+    /// The room that received copies take beyond their compressed size.
+    pub(crate) unpacked: Vec<OldFiles>,
     pub(crate) gossiped: Option<Gossiped>,
     pub(crate) gossip_pending: bool,
     /// Time of its last gossip. This survives a restart of its node.
@@ -157,6 +159,7 @@ impl Store {
             unavailable: 0,
             leftovers: 0,
             old_files: Vec::new(),
+            unpacked: Vec::new(),
             gossiped: None,
             gossip_pending: false,
             last_gossip: None,
@@ -173,12 +176,12 @@ impl Store {
     }
 
     pub(crate) fn disk_bytes(&self, now: Nanos) -> u64 {
-        let kept = self.old_files.iter().filter(|files| files.freed_at > now);
+        let kept = self.old_files.iter().chain(&self.unpacked).filter(|files| files.freed_at > now);
         self.bytes + kept.map(|files| files.bytes).sum::<u64>()
     }
 }
 
-/// The files of a time-series range that has left a store.
+/// Time-series files that only a vacuum frees.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OldFiles {
     pub(crate) bytes: u64,
@@ -345,6 +348,9 @@ pub(crate) struct Table {
     pub(crate) count_time: Nanos,
     /// The time for a copy of one range, besides that for its bytes.
     pub(crate) copy_time: Nanos,
+    pub(crate) is_sparse: bool,
+    /// A `NOT NULL` column before `reading` has been dropped.
+    pub(crate) has_dropped_column: bool,
 }
 
 /// The fate of the rows of a second copy.

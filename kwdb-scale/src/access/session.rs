@@ -40,8 +40,8 @@ pub(crate) enum Read<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum Write<'a> {
     MissingRows(&'a Table, &'a Part, &'a Source),
-    /// An insert that the server has composed.
-    SpecialRow(&'a str),
+    /// An insert whose values the server has composed.
+    SpecialRows(&'a str),
 }
 
 #[async_trait]
@@ -111,15 +111,13 @@ impl Session for RewriteSession {
 
     async fn write(&mut self, write: Write<'_>) -> Result<u64, PortError> {
         match write {
-            Write::MissingRows(table, part, source) => {
-                Self::write(self, &part.of(table).insert_missing_rows(source)).await
-            }
+            Write::MissingRows(table, part, source) => match part.of(table).insert_missing_rows(source) {
+                Some(sql) => Self::write(self, &sql).await,
+                None => Ok(0),
+            },
             // The server's error may quote a value.
-            Write::SpecialRow(sql) => Self::write(self, sql).await.map_err(|error| {
-                PortError::new(
-                    error.kind(),
-                    format!("the insert of a row with NaN has failed ({:?})", error.kind()),
-                )
+            Write::SpecialRows(sql) => Self::write(self, sql).await.map_err(|error| {
+                PortError::new(error.kind(), format!("an insert of values has failed ({:?})", error.kind()))
             }),
         }
     }
@@ -156,7 +154,8 @@ mod simulated {
 
         async fn write(&mut self, write: Write<'_>) -> Result<u64, PortError> {
             let Write::MissingRows(table, part, source) = write else { return Ok(0) };
-            let insert = RewriteStatement::parse(&part.of(table).insert_missing_rows(source));
+            let insert =
+                part.of(table).insert_missing_rows(source).and_then(|sql| RewriteStatement::parse(&sql));
             let insert = insert.ok_or_else(|| port_error("the simulator does not know this insert"))?;
 
             // The caller must get the chance to stop.

@@ -1,5 +1,6 @@
 //! Reads from the journals whether the disks of a removed node may have rows that the cluster lacks.
 
+use kwdb_scale_core::assess::FALSE_NULLS_CHECK;
 use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::comparison::EXTENT_CHECK;
 use kwdb_scale_core::execute::Ledger;
@@ -18,11 +19,23 @@ pub(crate) enum Evidence {
     CountSkipped,
     Uncompared,
     RepairRuns,
+    /// The copies that replaced its replicas may have zeros in place of NULLs.
+    Falsified,
     Short,
 }
 
 impl Evidence {
     pub(crate) fn about(node: &Node, history: &History) -> Self {
+        let may_have_falsified = |past: &Past| {
+            let Ledger { plan, marked, .. } = past.ledger();
+            marked.contains(&node.id)
+                && plan.findings.iter().any(|finding| finding.check == FALSE_NULLS_CHECK)
+        };
+        let by_counts = Self::by_counts(node, history);
+        if history.operations().any(may_have_falsified) { by_counts.max(Self::Falsified) } else { by_counts }
+    }
+
+    fn by_counts(node: &Node, history: &History) -> Self {
         let repairs = history.operations().filter(|past| past.ledger().plan.gone().contains(&node.id));
         if let Some(worst) = repairs.map(Self::of_repair).max() {
             return worst;
@@ -75,7 +88,7 @@ pub(crate) fn add_fuller_copies(details: &mut Details, observation: &Observation
     for node in observation.of_class(NodeClass::Removed) {
         match Evidence::about(node, history) {
             Evidence::Vouched => {}
-            Evidence::Short => drop(details.journals.fuller_copies.insert(node.id)),
+            Evidence::Short | Evidence::Falsified => drop(details.journals.fuller_copies.insert(node.id)),
             _ => drop(details.journals.uncompared.insert(node.id)),
         }
     }

@@ -14,6 +14,7 @@ use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, series_rang
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Compare;
+use kwdb_scale_core::observe::observe_tables;
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{ColumnRow, Query, RangeRow, Rows};
 use kwdb_scale_core::topology::{ClusterId, NodeClass, NodeId, RangeId, StoreId};
@@ -261,15 +262,21 @@ impl Cluster {
         let by_table =
             series_ranges(observation).filter_map(|range| Some((range.table_id.filter(differs)?, range)));
 
+        let by_table = BTreeMap::from_iter(by_table);
+        if by_table.is_empty() {
+            return Vec::new();
+        }
+        let shapes = observe_tables(&*self.ports().facts, observation).await;
+
         let mut columns = BTreeMap::new();
         let mut statements = Vec::new();
-        for range in BTreeMap::from_iter(by_table).into_values() {
+        for range in by_table.into_values() {
             let Some(database) = range.database.as_deref() else { continue };
             if !columns.contains_key(database) {
                 columns.insert(database, self.read_columns(observation, database).await);
             }
-            let table = Table::of(range, columns.get(database), seen.window);
-            statements.extend(table.map(|table| table.overwrite_newest_rows()));
+            let table = Table::of(observation, range, columns.get(database), &shapes, seen.window);
+            statements.extend(table.ok().and_then(|table| table.overwrite_newest_rows()));
         }
         statements
     }

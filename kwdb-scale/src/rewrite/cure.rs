@@ -4,6 +4,7 @@ use std::ops::{Bound, RangeBounds as _};
 
 use jiff::SignedDuration;
 use kwdb_scale_core::comparison::rewrite::Window;
+use kwdb_scale_core::ports::PortErrorKind;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::devices::Devices;
@@ -194,6 +195,10 @@ impl Cure<'_> {
 
     /// Repeats each copy until it has met all its rows. Returns `false` if none was written.
     async fn write_copies(&mut self, copies: &[RowCopy]) -> Result<bool, Setback> {
+        if let Some(why) = self.statements.target.table.why_unwritable() {
+            return Err(Setback::Unwritable(why.to_owned()));
+        }
+
         self.statements.watch.begin_writing();
         let written_before = self.result.rows_written;
         let rows_missing = written_before + copies.iter().map(|copy| copy.rows).sum::<u64>();
@@ -223,10 +228,10 @@ impl Cure<'_> {
         // The future may be dropped while a statement writes, so its rows are listed first.
         let result = &mut *self.result;
         let span = *copy.times.start()..shift(*copy.times.end(), SignedDuration::from_nanos(1));
-        result.spans = merge([result.spans.clone(), vec![span]].concat());
-        if !result.devices.is_superset(&copy.devices) {
-            result.devices.extend(copy.devices.iter().cloned());
-        }
+        let spans_before = result.spans.clone();
+        result.spans = merge([spans_before.clone(), vec![span]].concat());
+        let new_devices = &copy.devices - &result.devices;
+        result.devices.extend(new_devices.iter().cloned());
 
         let devices = copy.is_exclusive.then(|| Vec::from_iter(copy.devices.iter().cloned()));
         let part = Part { devices, ..Part::within(copy.times.clone()) };
@@ -236,6 +241,13 @@ impl Cure<'_> {
 
         result.rows_written += written.rows - rows_before;
         result.left_out.extend(written.left_out.iter().cloned());
+
+        let is_rejected =
+            matches!(&round, Err(Setback::Error(error)) if error.kind() == PortErrorKind::Unsupported);
+        if written.rows == rows_before && (round.is_ok() || is_rejected) {
+            result.spans = spans_before;
+            result.devices.retain(|device| !new_devices.contains(device));
+        }
         round
     }
 }

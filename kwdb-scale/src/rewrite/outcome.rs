@@ -135,7 +135,8 @@ impl Rewritten {
         A row that a client deletes or corrects while it is being copied can come back. So stop such clients, and alter no \
         table meanwhile.\n\
         If a primary tag contains a zero byte, its rows are copied to another device. That cannot be detected.\n\
-        During the rewrite, clients read random replicas, and so can miss rows. Streams do not capture the written rows.";
+        During the rewrite, clients read random replicas, and so can miss rows. Streams do not capture the written rows, \
+        and pipes may send them to their sinks again.";
 
     /// Returns `true` if every table is equal, no row was left out, and the setting is restored.
     pub fn is_complete(&self) -> bool {

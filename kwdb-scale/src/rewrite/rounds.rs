@@ -8,7 +8,8 @@ use kwdb_scale_core::comparison::rewrite::{Obstacle, Table, Window};
 use kwdb_scale_core::comparison::{Comparison, Effort};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::rows::ColumnRow;
+use kwdb_scale_core::observe::observe_tables;
+use kwdb_scale_core::rows::{ColumnRow, TableRow};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::Order;
@@ -125,9 +126,10 @@ impl Rounds {
         let columns = self.read_columns().await;
 
         let first = &self.watch.first;
+        let shapes = observe_tables(&*self.watch.ports.facts, first).await;
         let mut targets = Vec::new();
         for ((&id, tally), definition) in self.tables.iter_mut().zip(definitions) {
-            match (describe_table(first, id, &columns), definition) {
+            match (describe_table(first, id, &columns, &shapes), definition) {
                 (Ok(table), Ok(definition)) => {
                     targets.push(Target { id, table, window: self.window, definition })
                 }
@@ -177,6 +179,7 @@ impl Rounds {
             Ok(values) => tally.note_values(values, is_last_pass, self.window),
             Err(Setback::Obstacle(obstacle)) => return Err(obstacle),
             Err(Setback::Altered) => tally.give_up("it was altered or dropped meanwhile".to_owned()),
+            Err(Setback::Unwritable(why)) => tally.give_up(why),
             Err(Setback::ReaderUnknown) => tally.result.outcome = RewriteOutcome::ReaderUnknown,
             Err(Setback::Error(error)) => {
                 tally.give_up(format!("its statements keep failing: {}", error.chain()))
@@ -261,9 +264,15 @@ impl Tally {
 /// By database.
 type Columns = BTreeMap<String, Fact<Vec<ColumnRow>>>;
 
-fn describe_table(observation: &Observation, id: u64, columns: &Columns) -> Result<Table, String> {
+fn describe_table(
+    observation: &Observation,
+    id: u64,
+    columns: &Columns,
+    shapes: &Fact<Vec<TableRow>>,
+) -> Result<Table, String> {
     let range = ranges_of(observation, id).next().ok_or("it no longer exists")?;
-    Table::of(range, range.database.as_ref().and_then(|name| columns.get(name)), Part::ALL.window)
+    let columns = range.database.as_ref().and_then(|name| columns.get(name));
+    Table::of(observation, range, columns, shapes, Part::ALL.window)
 }
 
 fn is_dropped(observation: &Observation, id: u64, columns: &Columns) -> bool {

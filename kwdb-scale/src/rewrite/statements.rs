@@ -20,6 +20,9 @@ use crate::access::session::{Part, Read, Session, TextRow, TextRows, Write};
 /// A follower applies a write within this time.
 pub(super) const CATCH_UP: Duration = Duration::from_millis(500);
 
+/// The most rows in one `INSERT … VALUES`. A row of a sparse table can have 20,000 values.
+const ROWS_PER_INSERT: usize = 200;
+
 /// A period with too many rows is searched again with the next length.
 const LENGTHS: [SignedDuration; 4] = [
     SignedDuration::from_hours(1),
@@ -40,6 +43,8 @@ pub(super) struct Target {
 pub(super) enum Setback {
     Obstacle(Obstacle),
     Altered,
+    /// A write would harm the table, for this reason.
+    Unwritable(String),
     /// The statements do not show which replica they have read.
     ReaderUnknown,
     Error(PortError),
@@ -204,22 +209,29 @@ impl Statements<'_> {
         written.rows += self.write(Write::MissingRows(table, part, source), source).await??;
 
         let session = &mut self.sessions.outside(&source.nodes).session;
-        for row in self.watch.during(session.read(Read::SpecialRows(table, part, source))).await?? {
-            let [Some(key), insert] = row.as_slice() else { return Err(malformed().into()) };
-            let Some(insert) = insert else {
-                written.left_out.insert(key.clone());
-                continue;
-            };
+        let special = self.watch.during(session.read(Read::SpecialRows(table, part, source))).await??;
 
-            match self.write(Write::SpecialRow(insert), source).await? {
-                Ok(rows) => {
+        let mut writable = Vec::new();
+        for row in &special {
+            match row.as_slice() {
+                [Some(key), Some(values)] => writable.push((key, values.as_str())),
+                [Some(key), None] => drop(written.left_out.insert(key.clone())),
+                _ => return Err(malformed().into()),
+            }
+        }
+
+        // One row that KWDB rejects fails its whole insert, whose rows are then tried one by one.
+        let mut batches = Vec::from_iter(writable.chunks(ROWS_PER_INSERT));
+        while let Some(batch) = batches.pop() {
+            let insert = table.insert_values(&Vec::from_iter(batch.iter().map(|(_, values)| *values)));
+            match (self.write(Write::SpecialRows(&insert), source).await?, batch) {
+                (Ok(rows), _) => {
                     written.rows += rows;
-                    written.left_out.remove(key);
+                    written.left_out.retain(|left_out| batch.iter().all(|(key, _)| *key != left_out));
                 }
-                Err(error) if error.kind().is_transient() => return Err(error.into()),
-                Err(_) => {
-                    written.left_out.insert(key.clone());
-                }
+                (Err(error), _) if error.kind().is_transient() => return Err(error.into()),
+                (Err(_), [(key, _)]) => drop(written.left_out.insert((*key).clone())),
+                (Err(_), _) => batches.extend(batch.chunks(1)),
             }
         }
         Ok(())

@@ -220,7 +220,7 @@ impl Session for Scripted {
             return plant.reach(Call::InsertSpecial).await.map(|()| 1);
         };
         let is_rejected = matches!(plant.script().fault, Some((Call::Insert, Fault::Fails)));
-        let sql = table.insert_missing_rows(source);
+        let Some(sql) = table.insert_missing_rows(source) else { return Ok(0) };
         if is_rejected || plant.script().broken_table.is_some_and(|name| sql.contains(name)) {
             return Err(failure());
         }

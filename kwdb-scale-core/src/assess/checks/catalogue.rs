@@ -1,11 +1,11 @@
 //! The order of all checks. `docs/reference/checks.md` is generated from it, and a test keeps the two equal.
 
 use super::{
-    Check, Input, Subject, When, addresses, authority, capacity, certificates, cluster, configuration, flags,
-    free_space, gone, holders, hosts, install, jobs, localities, machine, means, members, memory, mounts,
-    names, network, notes, owner, ports, processes, ranges, rate, releases, replica_rows, request, rounds,
-    script, series, series_disks, service, settings, start_line, stop_line, stores, streams, take_over,
-    upgrades, zones,
+    Check, Input, Subject, When, addresses, authority, capacity, certificates, cluster, configuration,
+    copies, flags, free_space, gone, holders, hosts, install, jobs, localities, machine, means, members,
+    memory, mounts, names, network, notes, owner, ports, processes, ranges, rate, releases, replica_rows,
+    request, rounds, script, series, series_disks, service, settings, start_line, stop_line, stores, streams,
+    take_over, unpacked, upgrades, zones,
 };
 use crate::assess::risk::UNKNOWN_RELEASE;
 use crate::assess::{AT_ONCE_CHECK, Risk};
@@ -59,6 +59,8 @@ static RISKS: &[Risk] = &[
         lowers: &[Mismatch::FOREIGN_LOG_CHECK],
     },
     UNKNOWN_RELEASE,
+    copies::FALSE_NULLS,
+    copies::UNCOUNTABLE_ROWS,
 ];
 
 /// Every check, in the order in which findings are listed.
@@ -133,6 +135,9 @@ static CATALOGUE: &[Check] = &[
     replica_rows::REPLICA_ROWS_UNSETTLED,
     replica_rows::COUNT_CRASHED,
     replica_rows::COUNT_FAILED,
+    copies::ROWS_UNCOUNTABLE,
+    copies::TS_NULLS,
+    copies::TS_SPARSE,
     rounds::NODES_AT_ONCE,
     replica_rows::FOLLOWER_READS_CHECK,
     replica_rows::RANDOM_REPLICAS,
@@ -226,6 +231,7 @@ static CATALOGUE: &[Check] = &[
     series_disks::TS_DISK_SLOWS,
     series_disks::TS_DISK_FULL,
     series_disks::TS_DISK_UNKNOWN,
+    unpacked::TS_COPIES,
     // Time-series settings.
     settings::SETTINGS_KNOWN,
     settings::SETTINGS_WRITABLE,

@@ -9,6 +9,7 @@ mod certificates;
 mod clones;
 mod cluster;
 mod configuration;
+mod copies;
 mod flags;
 mod free_space;
 mod gone;
@@ -46,6 +47,7 @@ mod stores;
 mod streams;
 mod subjects;
 mod take_over;
+mod unpacked;
 mod upgrades;
 mod zones;
 
@@ -54,6 +56,7 @@ pub(super) use capacity::{FULL, store_load};
 pub(crate) use catalogue::SERIES_DISK_CHECKS;
 pub(super) use catalogue::is_health;
 pub use catalogue::{catalogue, risks};
+pub use copies::FALSE_NULLS_CHECK;
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub(crate) use jobs::{UNKNOWN_JOBS, describe_unknown_jobs};
@@ -155,6 +158,8 @@ pub(crate) enum Input {
     Hosts,
     /// The queries of [`Details`](crate::assess::details::Details).
     Queries,
+    /// The shapes and the sizes of time-series tables.
+    Series,
     Configuration,
     /// The caller's journals of other operations.
     Journals,

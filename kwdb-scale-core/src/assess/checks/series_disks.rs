@@ -5,11 +5,13 @@ use super::capacity::{
     PROJECTED_PERMILLE, REBALANCE_LIMIT, percent, store_load, stored_bytes, unreplaced_bytes,
 };
 use super::stores::OldDataOf;
+use super::unpacked::{advise_packing, footprint};
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When};
 use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Inflow, Load, series_replicas};
 use crate::assess::{Context, Member, Retry, SeriesDisk, Severity};
 use crate::observation::Node;
+use crate::observation::unpacking::Footprint;
 use crate::policy::{MIN_MEMBERS, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::Redistribution;
 use crate::topology::HostName;
@@ -64,6 +66,35 @@ struct ReceivingDisk {
     is_shared: bool,
 }
 
+/// The bytes that arrive on one disk.
+#[derive(Clone, Copy)]
+struct Need {
+    /// Their size on the senders.
+    packed: u64,
+    expected: u64,
+    most: u64,
+}
+
+impl Need {
+    /// Each of `nodes` receives `packed` bytes, which grow as `footprint` says.
+    fn new(packed: u64, footprint: Footprint, nodes: u64) -> Self {
+        let most_growth = footprint.peak.saturating_sub(footprint.packed);
+        let with = |growth: u64| packed.saturating_add(growth).saturating_mul(nodes);
+        Self {
+            packed: with(0),
+            expected: with(footprint.growth),
+            most: with(most_growth.max(footprint.growth)),
+        }
+    }
+
+    fn add_cure(self, cx: &Context<'_>, cure: &str) -> String {
+        match advise_packing(cx) {
+            Some(packing) if self.most > self.packed => format!("{cure}; or {packing}"),
+            _ => cure.to_owned(),
+        }
+    }
+}
+
 impl ReceivingDisk {
     fn new(series: &SeriesDisk<'_>) -> Self {
         Self {
@@ -78,17 +109,21 @@ impl ReceivingDisk {
         self.disk.room / 1000 * PROJECTED_PERMILLE
     }
 
-    /// Returns a problem if `share` more bytes would fill the disk beyond its limit. `owner` and `what` are
-    /// only for the message: the store or host that has the disk, and the data, such as "the moved data".
-    fn check_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
+    /// Returns a problem if `need` can fill the disk beyond its limit, and `true` if it fits unless its copies grow
+    /// more than expected. `owner` and `what` are only for the message: the store or host that has the disk, and the
+    /// data, such as "the moved data".
+    fn check_room(&self, owner: &str, need: Need, what: &str) -> Option<(Problem, bool)> {
         let Self { disk, place, source, .. } = self;
+        let may_fit = disk.with_added(need.expected).used <= self.limit();
+        let share = if may_fit { need.most } else { need.expected };
         let missing = disk.with_added(share).used.saturating_sub(self.limit());
         if missing == 0 {
             return None;
         }
 
+        let has = if may_fit { "may have" } else { "has" };
         let message = format!(
-            "the time-series disk of {owner} ({place}) has too little room for its share of {what}: \
+            "the time-series disk of {owner} ({place}) {has} too little room for its share of {what}: \
              {missing} bytes ({}) are missing",
             words::size(missing),
         );
@@ -99,7 +134,13 @@ impl ReceivingDisk {
             words::size(share),
             percent(REBALANCE_LIMIT)
         );
-        Some(Problem::new(message).evidence([evidence]))
+        let growth = (share > need.packed).then(|| {
+            format!(
+                "{} of that is for copies that are stored uncompressed at first",
+                words::size(share - need.packed)
+            )
+        });
+        Some((Problem::new(message).evidence([evidence]).evidence(growth), may_fit))
     }
 }
 
@@ -136,7 +177,7 @@ pub(super) const TS_DISK_FULL: Check = Check {
     source: "KWDB guards no such disk outside a store (storage/mvcc.go)",
     severities: Severities::for_changes(Severity::Refuse),
     repair: InRepair::Refuses(Cause::Harm),
-    inputs: &[Input::Cluster, Input::Hosts],
+    inputs: &[Input::Cluster, Input::Hosts, Input::Series],
     when: &[When::Plan, When::Start, When::Round, When::Mark],
     run: check_data_fits,
     ..Check::DEFAULT
@@ -186,12 +227,13 @@ fn check_member_room(
         None => return None,
     };
     // A disk that several nodes use receives the share of each.
-    let share = per_node.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
+    let sharing = cx.disks().sharing(node, cx.staying.iter().copied());
+    let share = Need::new(per_node, footprint(cx, &Member::Node(node.id)), sharing);
     let store = match node.stores.keys().next() {
         Some(store) if !cx.newcomers.contains_key(&node.id) => store.to_string(),
         _ => cx.name_of(node),
     };
-    let problem = target.check_room(&store, share, "the moved data")?;
+    let (problem, may_fit) = target.check_room(&store, share, "the moved data")?;
 
     // If the disk is already over the limit, adding nodes to reduce its share does not help.
     let cure = if target.disk.used > target.limit() || !cx.change.add.is_empty() {
@@ -205,7 +247,7 @@ fn check_member_room(
     // A repair only warns in two cases: the disk also has a store, so KWDB stops filling it in time; or the
     // repair adds nodes, without which KWDB would put even more data on this disk.
     let only_warns = (target.is_shared && cx.is_repair()) || relieves_members(cx);
-    Some(problem.cure(cure).retry(retry).warn_if(only_warns))
+    Some(problem.cure(share.add_cure(cx, cure)).retry(retry).warn_if(only_warns || may_fit))
 }
 
 pub(super) const TS_DISK_SLOWS: Check = Check {
@@ -254,21 +296,25 @@ fn relieves_members(cx: &Context<'_>) -> bool {
 fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let disks = cx.disks();
     let series = disks.of_new_host(host).ok()?;
-    let per_node = bytes_to_fit_on_new_host(cx, &series)?;
+    // KWDB measures a store only once a minute, which is too late for copies that grow. So those are always checked.
+    let footprint = footprint(cx, &Member::Host(host.clone()));
+    let per_node =
+        bytes_to_fit_on_new_host(cx, &series).or((footprint.peak > 0).then_some(footprint.packed))?;
     let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
     // A disk that several new nodes use receives the share of each.
-    let share = per_node.saturating_mul(disks.count_same(&series, new_disks));
+    let share = Need::new(per_node, footprint, disks.count_same(&series, new_disks));
 
     let mut target = ReceivingDisk::new(&series);
     if series.is_own && OldDataOf::is_deleted(&cx.hosts, cx.request, host) {
         target.disk.used = 0;
     }
 
-    let problem = target.check_room("the new node", share, "the data")?;
+    let (problem, may_fit) = target.check_room("the new node", share, "the data")?;
     // Do not refuse a repair for a disk that also has a store, because KWDB stops filling such a disk.
     let only_warns = target.is_shared && cx.is_repair();
     let retry = Retry::WhenFactChanges(format!("disk of host {host}"));
-    Some(problem.cure("free or add disk space there").retry(retry).warn_if(only_warns))
+    let cure = share.add_cure(cx, "free or add disk space there");
+    Some(problem.cure(cure).retry(retry).warn_if(only_warns || may_fit))
 }
 
 /// Estimates the bytes that a new node writes to its time-series disk, from those of the leaving nodes or

@@ -11,9 +11,11 @@ use jiff::{SignedDuration, Timestamp};
 use super::Window;
 use crate::fact::Fact;
 use crate::host_facts::text;
-use crate::rows::{ColumnRow, RangeRow};
+use crate::observation::Observation;
+use crate::rows::{ColumnRow, RangeRow, TableRow};
 use crate::statement::{NO_LIMIT, literal};
 use crate::topology::NodeId;
+use crate::topology::release::Defect;
 use crate::util::sql::identifier;
 
 /// The floats that `INSERT … SELECT` turns into 0 (tree/datum.go), as the SQL layer and the time-series engine
@@ -49,20 +51,43 @@ pub struct Table {
     windows: Vec<Window>,
     /// `None` is all.
     devices: Option<Vec<String>>,
+    /// KWDB rejects an insert that selects from a sparse table (optbuilder/select.go).
+    is_sparse: bool,
+    why_unwritable: Option<String>,
 }
 
 impl Table {
-    /// Fails with the reason why the table of `range` gets no statement.
+    /// Fails with the reason why the table of `range` gets no statement. `shapes` are those of all tables.
     pub fn of(
+        obs: &Observation,
         range: &RangeRow,
         columns: Option<&Fact<Vec<ColumnRow>>>,
+        shapes: &Fact<Vec<TableRow>>,
         window: Window,
     ) -> Result<Self, String> {
-        match columns {
-            Some(Fact::Known(columns)) => Self::new(range, columns, window).map_err(str::to_owned),
-            Some(Fact::Unknown(why)) => Err(format!("its columns are unknown: {}", text(why))),
-            None => Err("its database is unknown".to_owned()),
+        let mut table = match columns {
+            Some(Fact::Known(columns)) => Self::new(range, columns, window)?,
+            Some(Fact::Unknown(why)) => return Err(format!("its columns are unknown: {}", text(why))),
+            None => return Err("its database is unknown".to_owned()),
+        };
+
+        let shape = shapes.known().and_then(|shapes| shapes.iter().find(|shape| shape.has(range)));
+        table.is_sparse = shape.is_some_and(|shape| shape.is_sparse);
+
+        let release = obs.capabilities();
+        if release.suffers(Defect::FalsifiesNulls) && shape.is_none_or(TableRow::has_endangered_nulls) {
+            let has = if shape.is_some() { "has" } else { "may have" };
+            table.why_unwritable = Some(format!(
+                "it {has} had a column dropped, so that a write can turn its NULLs into zeros until you upgrade to {}",
+                release.best_upgrade()
+            ));
         }
+        Ok(table)
+    }
+
+    /// Returns the reason why a write would harm the table, if it would.
+    pub fn why_unwritable(&self) -> Option<&str> {
+        self.why_unwritable.as_deref()
     }
 
     fn new(range: &RangeRow, columns: &[ColumnRow], window: Window) -> Result<Self, &'static str> {
@@ -83,7 +108,15 @@ impl Table {
         if has_control(&name) || columns.iter().any(|column| has_control(&column.name)) {
             return Err("its name or that of a column has control characters; rename it");
         }
-        Ok(Self { name, time, columns, windows: vec![window], devices: None })
+        Ok(Self {
+            name,
+            time,
+            columns,
+            windows: vec![window],
+            devices: None,
+            is_sparse: false,
+            why_unwritable: None,
+        })
     }
 
     /// Returns the part that lies in a span of time.
@@ -146,24 +179,33 @@ impl Table {
     }
 
     /// Returns an insert that takes effect in each range in which it reads a `source` first, and then a replica
-    /// that lacks its rows.
-    pub fn insert_missing_rows(&self, source: &Source) -> String {
+    /// that lacks its rows. Returns `None` if all rows need [`insert_values`](Self::insert_values).
+    pub fn insert_missing_rows(&self, source: &Source) -> Option<String> {
         let columns = self.column_list();
         let missing = self.scan_missing_rows(source, self.has_no_special_float());
-        format!("INSERT INTO {} ({columns}) SELECT {columns} FROM {missing}", self.name)
+        (!self.is_sparse)
+            .then(|| format!("INSERT INTO {} ({columns}) SELECT {columns} FROM {missing}", self.name))
     }
 
-    /// Returns a query for the key of each missing row with a special float, and an `INSERT … VALUES` for it. That
-    /// is NULL if the row has negative infinity, for which KWDB has no literal. Returns `None` without floats.
+    /// Returns a query for the key and the values of each missing row that no `INSERT … SELECT` can copy: one with a
+    /// special float, or any of a sparse table. Its values are NULL if it has negative infinity, for which KWDB has no
+    /// literal. Returns `None` if the table can have no such row.
     pub fn select_special_rows(&self, source: &Source) -> Option<String> {
-        let has_special_float = format!("NOT ({})", self.has_no_special_float()?);
-        let missing = self.scan_missing_rows(source, Some(has_special_float));
+        let is_special =
+            if self.is_sparse { None } else { Some(format!("NOT ({})", self.has_no_special_float()?)) };
+        let missing = self.scan_missing_rows(source, is_special);
         let tags = self.columns.iter().filter(|column| column.is_primary_tag);
         let key = select_as_list([&self.time].into_iter().chain(tags));
 
-        let is_writable = self.has_no_float_among("('-Inf', '-inf')")?;
-        let insert = self.compose_insert();
-        Some(format!("SELECT {key}, CASE WHEN {is_writable} THEN {insert} END FROM {missing} {NO_LIMIT}"))
+        let is_writable = self.has_no_float_among("('-Inf', '-inf')").unwrap_or_else(|| "true".to_owned());
+        let values = select_as_list(&self.columns);
+        Some(format!("SELECT {key}, CASE WHEN {is_writable} THEN {values} END FROM {missing} {NO_LIMIT}"))
+    }
+
+    /// Returns the insert of `rows`, whose values the server has composed. A NULL does not count as a use of a sparse
+    /// table's column (observed on V3.4.0).
+    pub fn insert_values(&self, rows: &[&str]) -> String {
+        format!("INSERT INTO {} ({}) VALUES ({});", self.name, self.column_list(), rows.join("), ("))
     }
 
     fn scan_missing_rows(&self, source: &Source, condition: Option<String>) -> String {
@@ -176,14 +218,13 @@ impl Table {
         format!("({rows}) AS a WHERE {}", self.is_missing(source))
     }
 
-    fn compose_insert(&self) -> String {
-        let head = literal(&format!("INSERT INTO {} ({}) VALUES (", self.name, self.column_list()));
-        format!("{head} || {} || ');'", select_as_list(&self.columns))
-    }
-
     /// KWDB discards the stored count of a device in a partition when a write overlaps the rows that it has
-    /// counted (ts_partition_count_mgr.cpp).
-    pub fn overwrite_newest_rows(&self) -> String {
+    /// counted (ts_partition_count_mgr.cpp). Returns `None` if no such statement works, or if it would do harm.
+    pub fn overwrite_newest_rows(&self) -> Option<String> {
+        if self.is_sparse || self.why_unwritable.is_some() {
+            return None;
+        }
+
         // Partitions count from 1970, and have whole days. So a single day lies in one partition too.
         let seconds = u64::from(self.time.partition_days.unwrap_or(1)) * 24 * 3600;
         let time = identifier(&self.time.name);
@@ -194,11 +235,11 @@ impl Table {
 
         let columns = self.column_list();
         let source = self.scan("a", self.has_no_special_float());
-        format!(
+        Some(format!(
             "INSERT INTO {} ({columns}) SELECT DISTINCT ON ({group}) {columns} \
              FROM (SELECT {columns}, {partition} FROM {source}) ORDER BY {group}, {time} DESC;",
             self.name
-        )
+        ))
     }
 
     fn column_list(&self) -> String {

@@ -14,9 +14,10 @@ use kwdb_scale_core::request::Request;
 type Alter = fn(&mut Observation, &mut Details);
 
 /// The inputs that are gathered only on demand, each with a function that gives it another value.
-const INPUTS: [(&str, Alter); 5] = [
+const INPUTS: [(&str, Alter); 6] = [
     ("Hosts", alter_hosts),
     ("Queries", alter_queries),
+    ("Series", alter_series),
     ("Configuration", alter_configuration),
     ("Journals", alter_journals),
     ("StopTrial", alter_stop_trial),
@@ -64,6 +65,10 @@ fn alter_queries(_: &mut Observation, details: &mut Details) {
     details.queried.start_flags = Fact::unknown("altered");
     details.queried.streams = Fact::unknown("altered");
     details.queried.sizes = Fact::unknown("altered");
+}
+
+fn alter_series(_: &mut Observation, details: &mut Details) {
+    details.series.tables = Fact::unknown("altered");
 }
 
 fn alter_configuration(observation: &mut Observation, details: &mut Details) {

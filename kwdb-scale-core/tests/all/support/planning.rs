@@ -20,6 +20,7 @@ pub fn healthy_details(observation: &Observation) -> Details {
     let mut details = Details::default();
     details.queried.start_flags = Fact::Known(flags.collect());
     details.queried.streams = Fact::Known(Vec::new());
+    details.series.tables = Fact::Known(Vec::new());
     details.queried.connections = Fact::Known(Vec::new());
     details
 }

@@ -56,6 +56,10 @@ impl Cluster {
                 }
                 Evidence::CountSkipped | Evidence::Uncompared => uncompared.push(id),
                 Evidence::RepairRuns => draft.answer.objections.push(running_repair_objection(id)),
+                Evidence::Falsified => {
+                    draft.leave_untested(Untested::Rows, true_nulls(id));
+                    uncompared.extend(draft.accepts(Untested::Rows).then_some(id));
+                }
                 // Equal replicas are needed, but do not prove that this disk has nothing more.
                 Evidence::Short => {
                     draft.leave_untested(Untested::Rows, once_short(id));
@@ -118,6 +122,13 @@ fn once_short(node: NodeId) -> Gap {
             "{node} may have the best copy of time-series rows, because its removal has found short replicas"
         ),
         format!("make the replicas equal with kwscale rewrite-rows; then {HOW_TO_ACCEPT}"),
+    )
+}
+
+fn true_nulls(node: NodeId) -> Gap {
+    Gap::lasting(
+        format!("{node} may have the only true values of a table whose copies have turned NULLs into zeros"),
+        format!("see \"Dropped columns\" in docs/releases.md; then {HOW_TO_ACCEPT}"),
     )
 }
 
