@@ -793,3 +793,33 @@ impl StreamRow {
 pub(crate) fn stream_name(name: &str) -> String {
     crate::util::sql::readable_identifier(&text(name))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is a column after the timestamp: `N`OT NULL, `n`ullable, `v`ariable and nullable, or dropped. `|` is the
+    /// place of the tag.
+    fn table(layout: &str) -> TableRow {
+        let mut ids = ColumnIds { all: [1].into(), ..ColumnIds::default() };
+        for (id, letter) in (2..).zip(layout.chars()) {
+            ids.all.extend("Nnv".contains(letter).then_some(id));
+            ids.nullable.extend("nv".contains(letter).then_some(id));
+            ids.variable.extend((letter == 'v').then_some(id));
+            if letter == '|' {
+                ids.first_tag = id;
+            }
+        }
+        TableRow { gaps: Some(ids), ..TableRow::default() }
+    }
+
+    #[test]
+    fn nulls_are_endangered_only_in_a_fixed_column_that_has_moved_to_a_place_that_may_have_been_not_null() {
+        for layout in ["-n|", "-Nn|", "n-n|", "N-|n"] {
+            assert!(table(layout).has_endangered_nulls(), "{layout}");
+        }
+        for layout in ["n-|", "-N|", "-v|", "Nn|-n", "Nn|-"] {
+            assert!(!table(layout).has_endangered_nulls(), "{layout}");
+        }
+    }
+}

@@ -151,3 +151,44 @@ fn most_part_of_declared(table: &TableRow) -> f64 {
     let row = declared_bytes(table) + BYTES_BESIDE_ROW + BYTES_PER_COLUMN * table.columns as f64;
     OVERHEAD * row / declared_bytes(table)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::NodeId;
+
+    const ROWS: u64 = 20_000;
+
+    /// Returns the estimate for a node that receives all five ranges of a table that is compressed to a hundredth.
+    fn footprint(table: TableRow) -> Footprint {
+        let declared = ROWS * (table.fixed_bytes + table.variable_bytes);
+        let blocks = [1, 2, 3].map(|node| BlocksRow::new(NodeId(node), declared / 100, declared));
+        let databases = Vec::from_iter(Database::new([table].iter(), &blocks, 5.0, 15.0));
+        Unpacking { databases, is_complete: true }.on_receiver(1.0)
+    }
+
+    /// The sizes were measured on a receiver of V3.4.0. The texts had 2 and 4 bytes, and each device of the sparse table
+    /// had used one column.
+    #[test]
+    fn peak_is_never_below_a_real_copy_and_a_disk_of_three_times_that_size_is_enough() {
+        let table = |columns, fixed_bytes, variable_bytes| TableRow {
+            columns,
+            fixed_bytes,
+            variable_bytes,
+            ..TableRow::default()
+        };
+        for (table, bytes_per_row) in [
+            (table(2, 12, 0), 33),
+            (table(21, 168, 0), 189),
+            (table(21, 48, 0), 74),
+            (table(3, 8, 284), 45),
+            (TableRow { is_sparse: true, ..table(301, 2408, 0) }, 24),
+        ] {
+            // Each figure includes about 100 kB of padding.
+            let real = ROWS * bytes_per_row;
+            let Footprint { packed, growth, peak } = footprint(table.clone());
+            assert!(peak + 100_000 >= real, "{table:?}: {peak}");
+            assert!(packed + growth < 3 * real, "{table:?}: {packed} + {growth}");
+        }
+    }
+}

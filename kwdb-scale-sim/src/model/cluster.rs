@@ -1,7 +1,6 @@
 //! The cluster's state, its clock, and the events that happen as time passes.
 
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -92,7 +91,6 @@ pub struct Cluster {
     pub(crate) interrupted_exports: Vec<u64>,
     pub(crate) streams: BTreeMap<String, StreamRow>,
     pub(crate) pipes: BTreeMap<String, StreamRow>,
-    pub(crate) pipes_with_gaps: BTreeSet<String>,
     /// The declared size of time-series rows divided by the size of their blocks.
     pub(crate) series_compression: u64,
     /// How long a store keeps the files of a time-series range that has left it.
@@ -156,7 +154,6 @@ impl Cluster {
             interrupted_exports: Vec::new(),
             streams: BTreeMap::new(),
             pipes: BTreeMap::new(),
-            pipes_with_gaps: BTreeSet::new(),
             series_compression: 1,
             series_files_kept_for: 0,
             vacuum_until: 0,

@@ -58,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// Makes a firewall drop the connections to this RPC address from other hosts, or lets them pass again. Only a
+    /// Makes a firewall reject the connections to this RPC address from other hosts, or lets them pass again. Only a
     /// node that has yet to join notices that: from V3.4.0 on, the members refuse it (rpc/dialback.go).
     pub fn set_port_blocked(&mut self, address: &Address, is_blocked: bool) {
         if is_blocked {
@@ -116,9 +116,9 @@ impl Cluster {
         let is_split = self.splits().any(|side| side.contains(from) != side.contains(to));
         let is_either_cut_off = from != to && (is_cut(from) || is_cut(to));
         let is_blocked = from != to && self.network.blocked_ports.contains(to);
-        if is_split || is_either_cut_off || is_blocked {
+        if is_split || is_either_cut_off {
             PortState::NoAnswer
-        } else if self.listening(to) {
+        } else if self.listening(to) && !is_blocked {
             PortState::Open
         } else {
             PortState::Closed

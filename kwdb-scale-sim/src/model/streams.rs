@@ -1,8 +1,6 @@
 //! Streams and pipes. Their names, their states and the jobs of pipes are simulated, but no rows.
 
-use std::collections::BTreeSet;
-
-use kwdb_scale_core::rows::{Pipe, StreamRow};
+use kwdb_scale_core::rows::StreamRow;
 use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_core::topology::release::Feature;
 
@@ -43,9 +41,10 @@ impl Cluster {
         }
     }
 
-    /// Returns the pipes whose sinks have missed rows, because the node that ran their job has ended.
-    pub fn pipes_with_gaps(&self) -> &BTreeSet<String> {
-        &self.pipes_with_gaps
+    /// Returns the node that runs the job of a pipe. If that node ends, the pipe's sink can miss rows.
+    pub fn node_of_pipe(&self, name: &str) -> Option<NodeId> {
+        let job_id = self.pipes.get(name)?.pipe?.job_id?;
+        self.jobs.iter().find(|job| job.job_id == job_id)?.coordinator
     }
 
     /// Lets another member adopt the jobs of a node whose process ends. A real one needs a minute or more for that,
@@ -57,9 +56,6 @@ impl Cluster {
 
         for job in self.jobs.iter_mut().filter(|job| job.coordinator == Some(node)) {
             job.coordinator = heir;
-            let misses_rows = |pipe: Pipe| pipe.job_id == Some(job.job_id) && !pipe.catches_up;
-            let harmed = self.pipes.values().filter(|row| row.pipe.is_some_and(misses_rows));
-            self.pipes_with_gaps.extend(harmed.map(|row| row.name.clone()));
         }
     }
 

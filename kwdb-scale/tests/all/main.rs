@@ -30,10 +30,12 @@ mod next;
 mod ok_to_stop;
 mod outage;
 mod outage_report;
+mod pipes;
 mod preflight;
 #[path = "../../../kwdb-scale-core/src/testing/property.rs"]
 mod property;
 mod recommission;
+mod releases;
 mod repair;
 mod review;
 mod rounds;

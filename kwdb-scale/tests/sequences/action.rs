@@ -38,6 +38,15 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
+    /// Returns the build tag of the nodes, unless it is the simulator's default.
+    pub(crate) fn release(&self) -> Option<&'static str> {
+        self.features.iter().find_map(|feature| match feature {
+            Feature::OldRelease => Some("V3.1.0"),
+            Feature::Release(tag) => Some(tag),
+            _ => None,
+        })
+    }
+
     pub(crate) fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }
@@ -82,6 +91,10 @@ pub(crate) enum Feature {
     ManyRanges,
     /// The nodes run V3.1.0, whose time-series ranges must not be requested.
     OldRelease,
+    /// A release between the old one and the default.
+    Release(&'static str),
+    /// A pipe is enabled from the start, and its job runs on the last member.
+    Pipe,
     /// The rate of recovery has a value that KWDB shows rounded.
     OddRate,
     /// A person has switched the balancing of ranges off.
@@ -157,6 +170,8 @@ pub(crate) enum Fault {
     IsShutDown(NodeId),
     /// A job that hinders removals runs for this many seconds.
     JobRuns(u64),
+    /// Somebody restarts the pipe through this node.
+    PipeMovesTo(NodeId),
     /// The node dies, and never returns.
     IsLost(NodeId),
     /// Like `IsLost`, and all other nodes have been upgraded since.

@@ -19,7 +19,7 @@ impl Scene {
         let is_whole = dead.is_empty() && self.ids(|node| node.is_cut_off).is_empty();
 
         match fault {
-            Fault::HookFails(_) | Fault::HooksWork | Fault::JobRuns(_) => true,
+            Fault::HookFails(_) | Fault::HooksWork | Fault::JobRuns(_) | Fault::PipeMovesTo(_) => true,
             _ if self.gateway().is_none() => false,
             Fault::Dies(id) | Fault::IsShutDown(id) | Fault::IsLost(id) | Fault::IsLostOnOldRelease(id) => {
                 is_whole && self.ids(|node| node.is_up).contains(&id)
@@ -49,6 +49,7 @@ impl Scene {
             Fault::Dies(id) => self.kill(id),
             Fault::IsShutDown(id) => self.shut_down(id),
             Fault::JobRuns(seconds) => self.run_job(Duration::from_secs(seconds)),
+            Fault::PipeMovesTo(id) => crate::pipes::move_job(&self.world, id),
             Fault::IsLost(id) => self.lose(id),
             Fault::IsLostOnOldRelease(id) => {
                 self.world.cluster().set_build(id, "V3.0.0");

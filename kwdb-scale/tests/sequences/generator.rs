@@ -29,6 +29,8 @@ pub(crate) struct Generator {
     comparison: Random,
     /// Likewise chooses the risks that are accepted.
     risks: Random,
+    /// Likewise chooses where the job of the pipe runs.
+    pipe: Random,
     turns_left: usize,
 }
 
@@ -45,6 +47,7 @@ impl Generator {
             calls: Random::new(seed.rotate_left(48) ^ 3),
             comparison: Random::new(seed.rotate_left(40) ^ 6),
             risks: Random::new(seed.rotate_left(24) ^ 7),
+            pipe: Random::new(seed.rotate_left(20) ^ 11),
             turns_left,
         }
     }
@@ -86,6 +89,13 @@ impl Generator {
 
         let mut copies = Random::new(self.seed.rotate_left(56) ^ 7);
         features.extend(copies.subset(&[(Feature::ShortCopies, 50), (Feature::UsualStoreIds, 50)]));
+
+        let mut release = Random::new(self.seed.rotate_left(12) ^ 10);
+        if !features.contains(&Feature::OldRelease) && release.one_in(3) {
+            features.push(Feature::Release(release.one_of(["V3.2.1", "V3.2.2"])));
+        } else if !features.contains(&Feature::OldRelease) {
+            features.extend(release.subset(&[(Feature::Release("V3.3.0"), 20), (Feature::Pipe, 40)]));
+        }
         Setup { seed: self.seed, members, features }
     }
 
@@ -100,7 +110,8 @@ impl Generator {
                 self.turns_left = self.turns_left.checked_sub(1)?;
                 let operator = if self.random.one_in(4) { Operator::Bob } else { Operator::Alice };
                 let loss = self.choose_loss_of_rows(scene).map(Action::Inject);
-                Some(loss.into_iter().chain([Action::Turn(operator)]).collect())
+                let pipe = self.choose_move_of_pipe(scene).map(Action::Inject);
+                Some(loss.into_iter().chain(pipe).chain([Action::Turn(operator)]).collect())
             }
             Some(Action::Turn(_)) => {
                 let mut actions = self.choose_turn(scene);
@@ -111,6 +122,14 @@ impl Generator {
             }
             Some(_) => Some(vec![Action::Wait(self.random.one_of([20, 20, 40, 120, 180, 900]))]),
         }
+    }
+
+    /// The node may be marked, so that a resumed removal meets the job.
+    fn choose_move_of_pipe(&mut self, scene: &Scene) -> Option<Fault> {
+        if !scene.setup.has(Feature::Pipe) || self.pipe.one_in(2) {
+            return None;
+        }
+        self.pipe.pick(&scene.ids(|node| node.is_up)).map(Fault::PipeMovesTo)
     }
 
     /// Returns the actions of a turn. If there are none, the turn is chosen again.

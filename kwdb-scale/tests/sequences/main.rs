@@ -34,6 +34,7 @@
 //! 21. Unless that risk was accepted, no operation but a repair succeeds beside a short replica that it could have
 //!     counted, or takes the last complete replica of a range (`copies.rs`).
 //! 22. A wipe is allowed only for a removed node, and only with what the caller has accepted (`wipes.rs`).
+//! 23. Unless that risk was accepted, we stop no node that runs the job of a pipe (`pipes.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -69,6 +70,7 @@ mod nodes;
 mod operations;
 mod outage;
 mod outcomes;
+mod pipes;
 mod ports;
 mod probe;
 mod promise;

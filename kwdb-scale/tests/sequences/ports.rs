@@ -167,6 +167,7 @@ impl NodeLifecycle for Watched {
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.probe.before_drain_or_stop("stop", node);
+        crate::pipes::check_stop(&self.probe, node.node);
         self.probe.call(Call::Stops, self.inner.lifecycle.stop(node)).await?;
         self.probe.record().given_up.insert(node.node);
         Ok(())

@@ -28,6 +28,7 @@ pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
 
     for _ in 0..=MOST_ACTIONS {
         scene.world.advance(BETWEEN_ACTIONS);
+        crate::pipes::move_job_to_member(scene);
 
         if let Some(lost) = scene.nodes(|node| node.is_dead() && scene.lost.contains(&node.id)).pop() {
             repairs += 1;

@@ -190,7 +190,7 @@ fn numbered_host(setup: &Setup, number: u16) -> SimHost {
 }
 
 fn start_cluster(setup: &Setup) -> World {
-    let release = if setup.has(Feature::OldRelease) { Config::release("V3.1.0") } else { Config::default() };
+    let release = setup.release().map_or_else(Config::default, Config::release);
     let mut config = Config { seed: setup.seed, ..release };
     if setup.has(Feature::SlowScanner) {
         config.timings.scan_idle = Duration::from_secs(6);
@@ -204,6 +204,9 @@ fn start_cluster(setup: &Setup) -> World {
     world.start_all(&StartMode::MultiReplica, hosts.collect());
 
     create_tables(&world, setup);
+    if setup.has(Feature::Pipe) {
+        crate::pipes::move_job(&world, NodeId(setup.members.into()));
+    }
     if setup.has(Feature::OddRate) {
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
     }

@@ -47,6 +47,7 @@ mod operations_page;
 mod other_cluster;
 mod pasted;
 mod pause;
+mod plant;
 #[path = "../../../kwdb-scale-sql/tests/postgres/mod.rs"]
 mod postgres;
 mod power_cut;
@@ -107,6 +108,10 @@ const NO_CLUSTER: &str = "no cluster has a part in it";
 /// Cases that need what simulated nodes lack, such as rows, or that confirm a simulated test.
 const REAL_ONLY: &[Entry] = &[
     real_only("power_cut_false_stored_counts_are_corrected", power_cut::false_stored_counts_are_corrected),
+    real_only(
+        "plant_keeps_rows_and_pipe_through_all_changes",
+        plant::keeps_every_row_and_its_pipe_through_all_changes,
+    ),
     real_only("power_cut_random_bits_are_kept", power_cut::bits::every_value_is_kept_or_reported),
     real_only("controller_fences_a_node_that_is_cut_off", controller::fences_a_node_that_is_cut_off),
     real_only("systemd_cures_unreached_member", fleet::cures::unreached_member_gets_its_replicas),

@@ -57,3 +57,23 @@ fn leads_to_own_node(facts: &HostFacts, own: &Address, target: &Address) -> bool
     let is_inside_container = facts.setup.mapping.is_some();
     is_own_host && (port == own.port().unwrap_or(PORT) || listens_there || is_inside_container)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_nodes_own_machine_and_port_lead_to_it() {
+        let mut facts = HostFacts::new("db4", false);
+        facts.setup.name = Some("plant-4".to_owned());
+        let leads_home =
+            |target| leads_to_own_node(&facts, &Address::new("10.0.0.4:26257"), &Address::new(target));
+
+        for own in ["10.0.0.4:26257", "localhost:26257", "127.0.0.1:26257", "Plant-4:26257"] {
+            assert!(leads_home(own), "{own}");
+        }
+        for other in ["10.0.0.1:26257", "plant-1:26257", "localhost:26258", "10.0.0.4:26258"] {
+            assert!(!leads_home(other), "{other}");
+        }
+    }
+}

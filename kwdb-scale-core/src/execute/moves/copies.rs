@@ -322,4 +322,18 @@ mod tests {
         assert!(copies.last_good().is_none());
         assert!(!copies.are_left_to_scanner());
     }
+
+    #[test]
+    fn copy_still_counts_as_progress_in_the_first_try_that_has_the_whole_time_limit() {
+        for (release, counts) in [("V3.2.1", false), ("V3.2.2", true)] {
+            let release = Capabilities::of_build(release);
+            let failed_thrice =
+                Copy { to: Some(StoreId(4)), last_to: StoreId(4), seen: Timestamp::UNIX_EPOCH, failures: 3 };
+            let mut copies = Copies::default();
+            copies.update(Timestamp::UNIX_EPOCH, release, []);
+            copies.by_range.insert(RangeId(1), failed_thrice);
+
+            assert_eq!(copies.last_good().is_some(), counts, "{release}");
+        }
+    }
 }

@@ -327,3 +327,23 @@ fn unit_environment(facts: &Facts<'_>) -> Result<Environment, String> {
     }
     Ok(environment)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stop_command_names_its_node_in_any_spelling() {
+        for (command, target) in [
+            ("/bin/kwbase quit --insecure --host=10.0.0.1:26258", Some("10.0.0.1:26258")),
+            ("/usr/bin/sudo -u kw /bin/kwbase node drain --host db1", Some("db1:26257")),
+            ("/bin/kwbase quit --url=postgresql://root:secret@db1:26259?sslmode=require", Some("db1:26259")),
+            ("/bin/kwbase quit --certs-dir=/etc/certs", Some("localhost:26257")),
+            ("/bin/kill $MAINPID", None),
+        ] {
+            let line = format!("ExecStop={{ path=/x ; argv[]={command} ; ignore_errors=no }}");
+            let words = Launch::of_unit(&line, Ok(Environment::default())).words;
+            assert_eq!(stop_target(&words), target.map(Address::new), "{command}");
+        }
+    }
+}

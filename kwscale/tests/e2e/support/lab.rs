@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{Case, Out, Running, run};
+use tokio_postgres::SimpleQueryMessage;
 
 /// A lab that is stopped on drop, even if its case fails.
 pub(crate) struct TestLab<'a> {
@@ -196,28 +197,61 @@ impl TestLab<'_> {
     /// Runs statements as root through n1.
     pub(crate) fn sql(&self, statements: &[&str]) {
         let address = self.status().0["gateway"].as_str().unwrap().to_owned();
-        let (host, port) = address.rsplit_once(':').unwrap();
-        let certs = self.inside("certs");
-        let ssl = if certs.exists() { "require" } else { "disable" };
+        let client = Client { address, certs: self.inside("certs") };
+        for statement in statements {
+            self.case.note(&format!("sql> {statement}"));
+        }
+        client.ask_in_turn(statements).unwrap();
+    }
+
+    pub(crate) fn client(&self, host: &str) -> Client {
+        Client { address: self.listen_addr(host), certs: self.inside("certs") }
+    }
+
+    pub(crate) fn ask(&self, host: &str, statement: &str) -> Result<Vec<Vec<String>>, String> {
+        self.client(host).ask(statement)
+    }
+}
+
+/// Connects as root to one node, anew for each call.
+pub(crate) struct Client {
+    address: String,
+    certs: PathBuf,
+}
+
+impl Client {
+    /// Returns the rows of a statement, with an empty text for NULL.
+    pub(crate) fn ask(&self, statement: &str) -> Result<Vec<Vec<String>>, String> {
+        self.ask_in_turn(&[statement])
+    }
+
+    fn ask_in_turn(&self, statements: &[&str]) -> Result<Vec<Vec<String>>, String> {
+        let (host, port) = self.address.rsplit_once(':').unwrap();
+        let ssl = if self.certs.exists() { "require" } else { "disable" };
         let config = format!("host={host} port={port} user=root dbname=system sslmode={ssl}");
+        let describe =
+            |e: tokio_postgres::Error| e.as_db_error().map_or_else(|| e.to_string(), ToString::to_string);
 
         run(async {
             // With `sslmode=disable`, this connector is not used.
-            let tls = MakeRustlsConnect::new(tls(&certs));
-            let (client, connection) = tokio_postgres::connect(&config, tls).await.unwrap();
+            let tls = MakeRustlsConnect::new(tls(&self.certs));
+            let (client, connection) = tokio_postgres::connect(&config, tls).await.map_err(describe)?;
             let connection = tokio::spawn(connection);
+
+            let mut rows = Vec::new();
             for statement in statements {
-                self.case.note(&format!("sql> {statement}"));
-                if let Err(e) = client.simple_query(statement).await {
-                    panic!(
-                        "{statement}: {}",
-                        e.as_db_error().map_or_else(|| e.to_string(), ToString::to_string)
+                let messages = client.simple_query(statement).await;
+                for message in messages.map_err(|e| format!("{statement}: {}", describe(e)))? {
+                    let SimpleQueryMessage::Row(row) = message else { continue };
+                    rows.push(
+                        (0..row.len()).map(|index| row.get(index).unwrap_or_default().to_owned()).collect(),
                     );
                 }
             }
             drop(client);
             let _ = connection.await;
-        });
+            Ok(rows)
+        })
     }
 }
 
