@@ -123,7 +123,7 @@ async fn check_and_try_stops(
     policy: &Policy,
 ) -> Assessment {
     if Input::Series.is_needed(when) {
-        series::complete(&mut details.series, &*ports.facts, observation, request).await;
+        series::complete(&mut details.series, ports, observation, request).await;
     }
     let assessment = run_checks(when, observation, details, request, policy);
 

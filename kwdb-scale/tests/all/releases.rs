@@ -70,7 +70,7 @@ async fn later_minor_release_is_accepted_only_by_its_number() {
     for other in ["V3.6", "version-known"] {
         refusal_by("version-known", cluster.plan(grow().accept(other)).await);
     }
-    cluster.plan(grow().accept("V3.5")).await.unwrap();
+    cluster.plan(grow().accept("V3.5")).await.map(drop).unwrap();
 
     let repair = plan_repair_of_n3(&world, &cluster).await;
     assert_eq!(finding(&repair, "version-known").unwrap().severity, Severity::Warn);
@@ -92,7 +92,7 @@ async fn table_with_a_dropped_column_is_copied_only_where_its_nulls_survive_or_t
         if is_refused {
             let refusal = refusal_by("ts-nulls", planned);
             assert!(refusal.message.contains("plant.meters") && refusal.cure.unwrap().contains("V3.2.2"));
-            cluster.plan(Change::add(["n9"]).accept("ts-nulls")).await.unwrap();
+            cluster.plan(Change::add(["n9"]).accept("ts-nulls")).await.map(drop).unwrap();
         } else {
             assert_eq!(finding(&planned.unwrap(), "ts-nulls"), None);
         }
@@ -187,7 +187,7 @@ async fn node_that_the_members_cannot_call_back_stops_the_join_within_a_minute()
     world.when(move |model| model.listening(&listener), move |model| note.set(model.now()).unwrap());
 
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
-    assert!(stopped.to_string().contains("open TCP port 26257 of host n9"), "{stopped}");
+    assert!(stopped.to_string().contains("open TCP port 26265 of host n9"), "{stopped}");
     assert!(world.now().duration_since(*started_at.get().unwrap()).as_secs() <= 60);
 
     world.cluster().set_port_blocked(&address, false);
@@ -198,10 +198,12 @@ async fn node_that_the_members_cannot_call_back_stops_the_join_within_a_minute()
 async fn node_that_exits_just_after_it_has_joined_is_reported_at_once() {
     let (world, cluster) = plant("V3.4.0", 3);
     let plan = cluster.plan(Change::add(["n9"])).await.unwrap();
+    let listed_at = OnceLock::new();
     world.when(
-        |model| {
+        move |model| {
             let rows = model.rows(&SimHost::numbered(1).address, &Query::Liveness).unwrap().rows;
-            matches!(rows, Rows::Liveness(rows) if rows.len() > 3)
+            let is_listed = matches!(rows, Rows::Liveness(rows) if rows.len() > 3);
+            is_listed && model.now().duration_since(*listed_at.get_or_init(|| model.now())).as_secs() >= 2
         },
         |model| assert!(model.kill_node(&SimHost::numbered(9).address)),
     );

@@ -85,7 +85,7 @@ async fn plan_does_not_warn_of_doubled_rows_unless_a_time_series_table_keeps_dup
 }
 
 async fn findings_of_adding_n4(world: &World) -> String {
-    let plan = Cluster::simulated(world).plan(Change::add(["n4"])).await.unwrap();
+    let plan = Cluster::simulated(world).plan(Change::add(["n4"]).accept("rows-uncountable")).await.unwrap();
     format!("{:?}", plan.findings)
 }
 

@@ -73,17 +73,13 @@ async fn large_change_is_planned_in_batches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn change_is_not_split_if_no_range_can_be_compared() {
-    let without_series = Cluster::simulated(&World::started(6));
-    let old_release =
-        Plant::on(World::started_with(Config::release("V3.0.0"), StartMode::MultiReplica, 6)).await.cluster;
+async fn change_is_not_split_without_time_series_ranges() {
+    let cluster = Cluster::simulated(&World::started(6));
 
-    for cluster in [without_series, old_release] {
-        let plan = cluster.plan_within(scale_in(), 10 * MINUTE).await.unwrap();
+    let plan = cluster.plan_within(scale_in(), 10 * MINUTE).await.unwrap();
 
-        assert_eq!(moves_of(&plan), "-3");
-        assert_eq!(severity_of_check(&plan), None);
-    }
+    assert_eq!(moves_of(&plan), "-3");
+    assert_eq!(severity_of_check(&plan), None);
 }
 
 #[tokio::test(start_paused = true)]

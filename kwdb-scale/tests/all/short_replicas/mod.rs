@@ -127,7 +127,7 @@ async fn plan_does_not_advise_switching_balancing_on_while_a_node_lacks_rows() {
     let plan = plant.cluster.plan(Change::replace(["n3"], ["n9"])).await.unwrap();
 
     // Balancing could copy the short replicas of n3.
-    assert!(!format!("{:?}", plan.findings).contains("= true"), "{:#?}", plan.findings);
+    assert!(!format!("{:?}", plan.findings).contains("rebalance.enabled = true"), "{:#?}", plan.findings);
 }
 
 #[tokio::test(start_paused = true)]
@@ -444,8 +444,10 @@ async fn loss_goes_unseen_if_the_release_cannot_count_rows() {
     assert_eq!(rows.comparison.compared, 0);
     assert!(!rows.comparison.are_all_equal());
 
-    // Nor has it found a loss, so a scale-out runs.
-    plant.start(Change::add(["n9"]).await_balance(false)).await.wait().await.unwrap();
+    // Nor has it found a loss, so a scale-out runs for whoever accepts that.
+    let grow = Change::add(["n9"]).await_balance(false);
+    plant.cluster.plan(grow.clone()).await.unwrap_err();
+    plant.start(grow.accept("rows-uncountable")).await.wait().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -195,7 +195,8 @@ async fn plan_does_not_delete_the_store_of_a_lost_node_if_rows_can_never_be_comp
     let plant = remove_n3_by_hand(Plant::on(world).await, false);
     assert_eq!(ask_about_n3(&plant).await, (false, json!(["rows"])));
 
-    let refusal = plant.cluster.plan(Change::add(["n3"]).old_data(OldData::Delete)).await.unwrap_err();
+    let reuse = Change::add(["n3"]).old_data(OldData::Delete).accept("rows-uncountable");
+    let refusal = plant.cluster.plan(reuse).await.unwrap_err();
 
     assert!(refusal.to_string().contains("best copy"), "{refusal}");
 }
