@@ -171,6 +171,7 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
         ("d7bd26a4/lab/killed", &["cut_off"], "cut off"),
         ("0139a56a/lab/killed", &["cut_off"], "cut off"),
         ("ba34f7d2/lab/killed", &["cut_off"], "cut off"),
+        ("030d6905/lab/killed", &["cut_off"], "cut off"),
         ("4ed72f8/lab/paused", &["stopped", "done", "done"], "scale-in of n5 (node 5): paused"),
     ] {
         let cluster = format!("{copy_dir}/compat/{lab}/cluster.toml");
