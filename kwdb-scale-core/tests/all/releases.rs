@@ -1,6 +1,6 @@
-//! Compares what we assume of older releases with their replies, where those differ from V3.2.1.
+//! Compares what we assume of each release with its replies, where those differ from V3.2.1.
 //!
-//! `data/releases` has the output of `kwbase` on new clusters of four nodes. A file is named after its query.
+//! `data/releases` has the output of `kwbase` on new clusters. A file is named after its query.
 
 use std::fs;
 use std::path::Path;
@@ -9,11 +9,12 @@ use kwdb_scale_core::kwbase::parse::node_status;
 use kwdb_scale_core::policy::{TS_DEAD_REBALANCE, is_default};
 use kwdb_scale_core::rows::{Query, Rows, SettingRow};
 use kwdb_scale_core::statement;
-use kwdb_scale_core::topology::Address;
 use kwdb_scale_core::topology::release::{Capabilities, Feature};
 use kwdb_scale_core::topology::version::Version;
+use kwdb_scale_core::topology::{Address, NodeId};
 
-const RELEASES: [Version; 2] = [Version::new(2, 2, 2), Version::new(3, 1, 0)];
+const RELEASES: [Version; 3] = [Version::new(2, 2, 2), Version::new(3, 1, 0), V3_4_0];
+const V3_4_0: Version = Version::new(3, 4, 0);
 
 fn read_recording(release: Version, name: &str) -> String {
     let file = format!("tests/data/releases/{release}/{name}.csv");
@@ -85,4 +86,32 @@ fn node_status_is_parsed_although_its_times_have_a_zone() {
         assert_eq!(fourth_node.build, Some(release.to_string()));
         assert_eq!(fourth_node.started_at, Some(format!("2026-12-29T{started}Z").parse().unwrap()));
     }
+}
+
+/// The pipe was created through node 2, with the default options.
+#[test]
+fn pipe_names_its_job_and_no_job_of_a_new_cluster_is_unknown() {
+    let Rows::Streams(pipes) = recorded_rows(V3_4_0, &Query::Pipes) else { panic!() };
+    let Rows::Jobs(jobs) = recorded_rows(V3_4_0, &Query::Jobs) else { panic!() };
+
+    let pipe = pipes[0].pipe.unwrap();
+    let job = jobs.iter().find(|job| Some(job.job_id) == pipe.job_id).unwrap();
+    assert_eq!(job.coordinator, Some(NodeId(2)));
+    assert!(pipes[0].is_enabled && !pipe.catches_up);
+    assert!(!jobs.iter().any(|job| job.is_unknown_on(&[NodeId(1), NodeId(2)])));
+}
+
+/// Besides the timestamp, `dense` has an `INT4`, a `FLOAT8` and a `VARCHAR(20)`, and `sparse` has an `INT2` and an
+/// `INT8`. Of the two `INT8` of `dropped`, the first was dropped.
+#[test]
+fn tables_show_their_width_and_their_dropped_columns() {
+    let Rows::Tables(tables) = recorded_rows(V3_4_0, &Query::Tables) else { panic!() };
+
+    let shapes = Vec::from_iter(tables.iter().map(|table| {
+        (table.name.as_str(), table.is_sparse, table.fixed_bytes, table.variable_bytes, table.gaps.is_some())
+    }));
+    assert_eq!(
+        shapes,
+        [("dense", false, 20, 20, false), ("dropped", false, 16, 0, true), ("sparse", true, 18, 0, false)]
+    );
 }
