@@ -6,7 +6,7 @@
 //! * **As processes**, with the `kwbase` command line, signals, files and TLS ([`lab`]). A lab can also run a
 //!   real `kwbase`, so one test suite covers both.
 //!
-//! The simulator reproduces the observed behaviour of KWDB V3.2.1: the same rows, the same messages on the
+//! The simulator acts as KWDB V3.4.0, or as an older release: it gives the same rows, the same messages on the
 //! same streams, and the same exit codes. It stores no data and has no SQL engine. An unknown statement fails
 //! with an error that names it.
 //!

@@ -2,12 +2,8 @@
 
 use std::fmt;
 
-use super::checks::risks;
+use super::checks::{UNKNOWN_RELEASE, risks};
 use crate::topology::version::Version;
-
-/// Its check lowers its own refusals, because a release that has a number is accepted only by that number.
-pub(super) const UNKNOWN_RELEASE: Risk =
-    Risk { name: "version-known", harm: "the release may have faults that no check finds", lowers: &[] };
 
 /// A risk of lost rows, a false answer, a leak or a lost quorum, for which a change is refused unless its request
 /// [accepts](crate::request::Request::accepts) it. [`risks`] lists them.

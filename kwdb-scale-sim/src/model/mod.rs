@@ -32,7 +32,7 @@
 //! | SQL | [`rows`](Cluster::rows), [`create_table`](Cluster::create_table), [`split`](Cluster::split), [`configure_zone`](Cluster::configure_zone), [`set_setting`](Cluster::set_setting), [`add_job`](Cluster::add_job) |
 //! | HTTP | [`health`](Cluster::health) |
 //!
-//! The model follows the observed behaviour and the source of KWDB V3.2.1. It covers replication factors, the
+//! The model follows the observed behaviour and the source of KWDB V3.2.1 to V3.4.0. It covers replication factors, the
 //! allocator's order of actions, the scanner's pace, gossip delays, status rows that are never deleted, the
 //! lag of a restarted node, and a decommission that hangs silently when no store can take a replica. On
 //! request, [time-series copies arrive short](Config::short_copy_chance). It does not model

@@ -27,7 +27,7 @@ const DECLINE_ENCRYPTION: &[u8] = b"N";
 
 /// `version()` and the parameter `kwdb_version`.
 pub(crate) const VERSION: &str =
-    "KaiwuDB V3.2.1 (x86_64-linux-gnu, built 2026/11/23 12:00:00, go1.19.8, gcc 12.2.0)";
+    "KaiwuDB V3.4.0 (x86_64-linux-gnu, built 2026/12/23 12:00:00, go1.19.8, gcc 12.2.0)";
 
 /// The stage of a node's shutdown, as its SQL clients see it.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]

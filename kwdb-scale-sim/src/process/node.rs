@@ -401,7 +401,7 @@ fn announce_startup(start: &StartArgs, stores: &[Store], status: &str, cluster: 
     });
     let summary = format!(
         "KWDB node starting at {} (took 0.2s)\n\
-         build:               V3.2.1 @ 2026/11/23 12:00:00 (go1.19.8)\n\
+         build:               V3.4.0 @ 2026/12/23 12:00:00 (go1.19.8)\n\
          sql:                 postgresql://root@{}\n\
          {}\
          status:              {status}\n\

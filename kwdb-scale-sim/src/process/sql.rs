@@ -58,7 +58,7 @@ impl Handler for NodeServer {
 }
 
 /// The setting `version`, which `cluster_settings` hides.
-const CLUSTER_VERSION: &str = "20.1-3";
+const CLUSTER_VERSION: &str = "3.2-2";
 
 enum Answered {
     Now(Result<Reply, SqlError>),

@@ -147,7 +147,7 @@ async fn answers_several_statements_in_one_query() {
 
     let rows = select(&client, "SET statement_timeout = '5s'; SELECT 1; SELECT version()").await;
     assert_eq!(rows[0], [Some("1".to_owned())]);
-    assert!(rows[1][0].as_deref().unwrap().starts_with("KaiwuDB V3.2.1 "));
+    assert!(rows[1][0].as_deref().unwrap().starts_with("KaiwuDB V3.4.0 "));
 }
 
 #[tokio::test]

@@ -51,7 +51,7 @@ async fn pipe_that_catches_up_or_is_off_refuses_nothing() {
 
     world.cluster().run_pipe_on("p", NodeId(4), false);
     world.cluster().disable_pipe("p");
-    cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.map(drop).unwrap();
 }
 
 #[tokio::test(start_paused = true)]

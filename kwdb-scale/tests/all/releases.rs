@@ -36,7 +36,7 @@ pub(crate) fn refusal_by(check: &str, planned: Result<Plan, Error>) -> Finding {
     let refusals =
         Vec::from_iter(refusal.findings.iter().filter(|finding| finding.severity == Severity::Refuse));
     assert!(refusals.iter().all(|finding| finding.check == check), "{refusal}");
-    refusals[0].clone()
+    refusals.into_iter().next().unwrap().clone()
 }
 
 fn finding<'a>(plan: &'a Plan, check: &str) -> Option<&'a Finding> {

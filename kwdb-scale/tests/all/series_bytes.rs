@@ -56,6 +56,9 @@ fn used_on_old_nodes(world: &World) -> u64 {
     stores.iter().filter(|row| row.node_id != NodeId(4)).map(|row| row.used.unwrap()).sum()
 }
 
+/// The checks of the plan, of the start and of the mark each read the blocks, and so does the progress.
+const BLOCK_QUERIES_OF_A_CHANGE: usize = 4;
+
 /// What becomes of the queries for blocks, which measure the compressed size of time-series data.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Blocks {
@@ -158,9 +161,9 @@ async fn plan_gives_the_bytes_that_are_sent_for_each_kind() {
     }
 }
 
-/// Time-series data is sent compressed. One query for its blocks measures that size.
+/// Time-series data is sent compressed. A query for its blocks measures that size.
 #[tokio::test]
-async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
+async fn progress_gives_the_bytes_that_are_sent_without_measuring_them_in_each_poll() {
     let world = SeriesCluster { members: 4, ranges: 40 }.with_empty_host();
     let sent = uncompressed_bytes_on_n4(&world, RangeKind::TimeSeries) / COMPRESSION;
     let (cluster, facts) = cluster_that_records_queries(&world, Blocks::AreRead).await;
@@ -170,11 +173,11 @@ async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
     let reported = reported_series_bytes(&events);
     assert_near(reported.last_total, sent);
     assert!(!reported.began_as_upper_bound);
-    assert_eq!(facts.take_count_of_block_queries(), 1);
+    assert_eq!(facts.take_count_of_block_queries(), BLOCK_QUERIES_OF_A_CHANGE);
 }
 
 /// The compressed size of time-series data comes from a query for its storage blocks. If that query hangs or
-/// is unsupported, the forecast and the operation each try it once, and then report "at most" the
+/// is unsupported, no reader tries it again, and they report "at most" the
 /// uncompressed size.
 #[tokio::test(start_paused = true)]
 async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
@@ -188,11 +191,11 @@ async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
             *forecast.time_series_bytes.known().unwrap(),
             uncompressed_bytes_on_n4(&world, RangeKind::TimeSeries),
         );
-        assert_eq!(facts.take_count_of_block_queries(), 1);
+        assert_eq!(facts.take_count_of_block_queries(), 2, "the checks and the forecast");
 
         let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
         assert!(reported_series_bytes(&events).began_as_upper_bound, "{blocks:?}");
-        assert_eq!(facts.take_count_of_block_queries(), 1, "{blocks:?}");
+        assert_eq!(facts.take_count_of_block_queries(), BLOCK_QUERIES_OF_A_CHANGE, "{blocks:?}");
     }
 }
 

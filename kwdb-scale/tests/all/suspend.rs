@@ -508,6 +508,8 @@ async fn undo_leaves_a_setting_that_a_newer_operation_has_changed_for_good() {
     operation.stop().await.unwrap_err();
     let older = newest(&cluster).await;
     world.cluster().set_setting(TS_REBALANCE, "true").unwrap();
+    let until_gossip_has_spread = Duration::from_secs(30);
+    world.advance(until_gossip_has_spread);
 
     let newer = Change::add(["n5"]).redistribution(Redistribution::Off).await_balance(false);
     let plan = cluster.plan_within(newer, PATIENCE).await.unwrap();

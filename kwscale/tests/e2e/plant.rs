@@ -23,7 +23,7 @@ pub(crate) fn keeps_every_row_and_its_pipe_through_all_changes(case: &Case) {
     }
 
     // KWDB's stand-in for Kafka writes into a table, and knows no TLS.
-    let sink = case.lab(1, 1, &[]);
+    let sink = case.lab(1, 1, &["--single-replica"]);
     let lab = case.lab(3, 1, &["--secure"]);
     for _ in 0..3 {
         lab.lab_command("add", &[]).exit(0);

@@ -7,7 +7,6 @@ use super::{
     request, rounds, script, series, series_disks, service, settings, start_line, stop_line, stores, streams,
     take_over, unpacked, upgrades, zones,
 };
-use crate::assess::risk::UNKNOWN_RELEASE;
 use crate::assess::{AT_ONCE_CHECK, Risk};
 use crate::comparison;
 use crate::observation::Mismatch;
@@ -58,7 +57,7 @@ static RISKS: &[Risk] = &[
         harm: "the data of another cluster may be deleted",
         lowers: &[Mismatch::FOREIGN_LOG_CHECK],
     },
-    UNKNOWN_RELEASE,
+    releases::UNKNOWN_RELEASE,
     copies::FALSE_NULLS,
     copies::UNCOUNTABLE_ROWS,
 ];

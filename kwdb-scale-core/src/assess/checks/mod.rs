@@ -62,6 +62,7 @@ pub(crate) use install::models;
 pub(crate) use jobs::{UNKNOWN_JOBS, describe_unknown_jobs};
 pub use localities::survives_loss_of_a_zone;
 pub(crate) use rate::time_budget;
+pub(super) use releases::UNKNOWN_RELEASE;
 pub use replica_rows::copies_series;
 pub(crate) use replica_rows::{advise_longer_counts, advise_rewrite};
 pub(super) use series_disks::separate_disk_bytes;

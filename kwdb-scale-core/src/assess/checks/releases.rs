@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use super::subjects::{comma_separated, name};
 use super::{Cause, Check, InRepair, Input, Problem, Severities};
-use crate::assess::risk::UNKNOWN_RELEASE;
-use crate::assess::{Context, Retry, Severity};
+use crate::assess::{Context, Retry, Risk, Severity};
 use crate::topology::NodeId;
 use crate::topology::release::{Capabilities, Familiarity, Feature, NEWEST};
 use crate::topology::version::Version;
@@ -68,6 +67,10 @@ fn check_version_uniform(cx: &Context<'_>) -> Vec<Problem> {
             .retry(Retry::WhenFactChanges("builds of the nodes".to_owned())),
     ]
 }
+
+/// Its check lowers its own refusals, because a release that has a number is accepted only by that number.
+pub(in crate::assess) const UNKNOWN_RELEASE: Risk =
+    Risk { name: "version-known", harm: "the release may have faults that no check finds", lowers: &[] };
 
 pub(super) const VERSION_KNOWN: Check = Check {
     name: UNKNOWN_RELEASE.name,

@@ -10,7 +10,7 @@ case! {
     warns_about_a_build_after_the_newest_release,
     nodes: 5,
     given: |cluster| {
-        cluster.edit_all_nodes(|node| node.build = Some("V3.2.1-28-ga5c90efc1".into()));
+        cluster.edit_all_nodes(|node| node.build = Some("V3.4.0-28-ga5c90efc1".into()));
     },
     request: scale_in(&[5]),
     refused_by: [],
@@ -97,18 +97,18 @@ case! {
 }
 
 case! {
-    warns_about_a_newer_release,
+    refuses_a_newer_release,
     nodes: 4,
     given: |cluster| {
         cluster.edit_all_nodes(|node| node.build = Some("V4.0.0".into()));
     },
     request: scale_in(&[4]),
-    refused_by: [],
-    warned_by: ["version-known"],
+    refused_by: ["version-known"],
+    warned_by: [],
 }
 
 case! {
-    only_notes_a_newer_patch_release,
+    says_nothing_about_a_known_release,
     nodes: 4,
     given: |cluster| {
         cluster.edit_all_nodes(|node| node.build = Some("V3.2.2".into()));
@@ -119,12 +119,12 @@ case! {
 }
 
 case! {
-    warns_about_an_unparsable_release,
+    refuses_an_unparsable_release,
     nodes: 4,
     given: |cluster| {
         cluster.edit_all_nodes(|node| node.build = Some("unknown".into()));
     },
     request: scale_in(&[4]),
-    refused_by: [],
-    warned_by: ["version-known"],
+    refused_by: ["version-known"],
+    warned_by: [],
 }

@@ -188,17 +188,16 @@ async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
     trial.calls[&Call::Inspect]
 }
 
-/// The answer to the start of a new node is lost, so the operation inspects its host to learn whether it
-/// runs. The members first list the node as not live, and report it live either 20 s or 50 s later.
+/// A node can exit after it has got its id. The members first list the new node as not live, and report it live
+/// either 20 s or 50 s later.
 #[tokio::test]
-async fn host_is_not_inspected_again_once_members_list_its_node() {
+async fn host_is_inspected_until_its_listed_node_is_live() {
     let scene = Scene::scale_out_by_one().await;
 
     let with_short_wait = inspections_if_live_after(&scene, SECONDS_UNTIL_LISTED + 20).await;
     let with_long_wait = inspections_if_live_after(&scene, SECONDS_UNTIL_LISTED + 50).await;
 
-    // If inspections went on until the node is live, the longer wait would have more of them.
-    assert_eq!(with_short_wait, with_long_wait);
+    assert!(with_short_wait < with_long_wait, "{with_short_wait}, {with_long_wait}");
 }
 
 #[tokio::test(start_paused = true)]

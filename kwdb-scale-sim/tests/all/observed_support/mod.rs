@@ -85,8 +85,11 @@ pub(crate) struct Replay {
 
 impl Replay {
     pub(crate) fn new(base: &str, security: Security) -> Self {
-        let config =
-            Config { base_time: base.parse().unwrap(), security: security.clone(), ..Config::default() };
+        let config = Config {
+            base_time: base.parse().unwrap(),
+            security: security.clone(),
+            ..Config::release("V3.2.1")
+        };
         let ca = || Some("lab".to_owned());
         let certs = BTreeMap::from([
             ("/data/sec/certs".to_owned(), Certs { ca: ca(), clients: vec!["root".to_owned()] }),

@@ -200,7 +200,7 @@ fn psql_connects_if_it_is_installed(bench: &Bench) {
         .args(["-At", "-c", "select version()"])
         .output()
     {
-        assert!(psql.stdout.starts_with(b"KaiwuDB V3.2.1 "), "{}", String::from_utf8_lossy(&psql.stderr));
+        assert!(psql.stdout.starts_with(b"KaiwuDB V3.4.0 "), "{}", String::from_utf8_lossy(&psql.stderr));
     }
 }
 
