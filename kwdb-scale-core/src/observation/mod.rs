@@ -469,9 +469,12 @@ impl Observation {
         Fact::from_option(lowest, "no node is known")
     }
 
-    /// Returns the capabilities of the lowest release among the nodes that are up.
+    /// Returns the capabilities of the lowest release among the nodes that are up. A node whose build is unknown does not
+    /// hide the defects of the others.
     pub(crate) fn capabilities(&self) -> Capabilities {
-        Capabilities::of(self.version().known().copied())
+        let running =
+            self.nodes.values().filter(|node| node.class != NodeClass::Removed && !node.is_silent());
+        Capabilities::of(running.filter_map(|node| node.version().known().copied()).min())
     }
 
     /// Returns the current value of a setting, or `Known(None)` if the server does not have that setting.

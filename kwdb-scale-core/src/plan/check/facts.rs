@@ -13,6 +13,7 @@ use crate::observation::{Node, Observation};
 use crate::plan::{Leaving, OldDirectory, Step};
 use crate::request::NodeRef;
 use crate::rows::{RangeKind, ZoneRow};
+use crate::topology::release::Feature;
 use crate::topology::{HostName, Locality, NodeClass, NodeId, StoreId};
 
 const fn rule(
@@ -431,7 +432,8 @@ fn ignores_unmet_constraints(observation: &Observation, zone: &ZoneRow) -> bool 
     let is_partition = zone.partition.as_deref().is_some_and(|name| !name.is_empty());
     let mut ranges = observation.ranges.known().into_iter().flatten();
     is_partition
-        && observation.version().known().is_some_and(|version| version.major >= 3)
+        && observation.version().known().is_some()
+        && observation.capabilities().has(Feature::LenientPartitions)
         && ranges.any(|r| r.kind == RangeKind::TimeSeries && r.table_id == Some(zone.zone_id))
 }
 
