@@ -768,13 +768,16 @@ pub struct StreamRow {
 }
 
 /// The facts that only a pipe has.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Pipe {
     /// The job without which no node captures its rows.
     pub job_id: Option<u64>,
     /// `true` if `ignore_history` is off, so that a restarted job sends the rows since its last checkpoint.
     pub catches_up: bool,
+    /// The value to which `ts.cdc.max_active_number` must be raised before the pipe can be switched on again. KWDB
+    /// counts its tables twice then (sql/alter_pipe.go).
+    pub needed_limit: Option<u64>,
 }
 
 impl StreamRow {
@@ -784,8 +787,8 @@ impl StreamRow {
     }
 
     /// Creates the row of a pipe.
-    pub fn of_pipe(name: impl Into<String>, is_enabled: bool, job_id: Option<u64>, catches_up: bool) -> Self {
-        Self { pipe: Some(Pipe { job_id, catches_up }), ..Self::new(name, is_enabled, None) }
+    pub fn of_pipe(name: impl Into<String>, is_enabled: bool, pipe: Pipe) -> Self {
+        Self { pipe: Some(pipe), ..Self::new(name, is_enabled, None) }
     }
 }
 

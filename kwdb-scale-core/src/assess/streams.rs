@@ -3,9 +3,11 @@
 //! A stream captures only on the nodes that ran when it was enabled, so every change harms it. A pipe follows new
 //! nodes, but no node captures for it while its job has no coordinator (cdc/coordinator.go).
 
+use crate::host_facts::text;
 use crate::observation::Observation;
 use crate::rows::{Pipe, StreamRow, stream_name};
 use crate::topology::{NodeId, format_node_ids};
+use crate::util::sql::identifier;
 
 const SWITCH_STREAMS_OFF: &str = "switch each stream off with ALTER STREAM … \
      SET enable='off', and fill its target after the change (see docs/busy-clusters.md)";
@@ -26,7 +28,7 @@ pub(crate) fn find_interruptions(
     stopping: &[NodeId],
 ) -> Vec<Interruption> {
     let pipes = streams.iter().filter_map(|row| Some((row, pipe_that_ends_with(row, obs, stopping)?)));
-    let of_pipes = pipes.map(|(row, pipe)| interrupt_pipe(&stream_name(&row.name), pipe, stopping, obs));
+    let of_pipes = pipes.map(|(row, pipe)| interrupt_pipe(&row.name, pipe, stopping, obs));
     interrupt_streams(streams).into_iter().chain(of_pipes).collect()
 }
 
@@ -40,10 +42,13 @@ pub(crate) fn pipe_that_ends_with(row: &StreamRow, obs: &Observation, stopping: 
 
 /// Returns the statements that restart a pipe's job on the node that gets them, and send the rows that it has missed
 /// meanwhile. `more_options` must begin with a comma, or be empty.
-pub(crate) fn restart_pipe(name: &str, more_options: &str) -> String {
+pub(crate) fn restart_pipe(name: &str, needed_limit: Option<u64>, more_options: &str) -> String {
+    let name = identifier(&text(name));
+    let raise = needed_limit.map(|limit| format!("SET CLUSTER SETTING ts.cdc.max_active_number = {limit}; "));
     format!(
-        "ALTER PIPE {name} SET OPTIONS (enable='off'); ALTER PIPE {name} SET OPTIONS (enable='on', \
-         ignore_history='off'{more_options});"
+        "{}ALTER PIPE {name} SET OPTIONS (enable='off'); ALTER PIPE {name} SET OPTIONS (enable='on', \
+         ignore_history='off'{more_options});",
+        raise.unwrap_or_default()
     )
 }
 
@@ -70,19 +75,25 @@ fn interrupt_pipe(name: &str, pipe: Pipe, stopping: &[NodeId], obs: &Observation
         Some(node) => format!("runs on {node}"),
         None => format!("may run on {}", format_node_ids(stopping)),
     };
-    let effect = if pipe.catches_up {
-        "inserts into its tables would stall for up to two minutes"
+    let (effect, cause) = if pipe.catches_up {
+        (
+            "inserts into its tables would stall for up to two minutes",
+            "until another node has adopted that job, each insert waits for 15 s, and its rows reach the sink late",
+        )
     } else {
-        "its sink would miss rows"
+        (
+            "its sink would miss rows",
+            "until another node has adopted that job, each insert waits for 15 s, and is then not captured",
+        )
     };
 
     Interruption {
-        message: format!("the job of pipe {name} {place}, so {effect}"),
-        cause: "until another node has adopted that job, each insert waits for 15 s, and is then not captured",
+        message: format!("the job of pipe {} {place}, so {effect}", stream_name(name)),
+        cause,
         cure: format!(
-            "move the job by running this on a node that stays: {} the sink then gets its newest rows twice, or all \
-             rows if the pipe has not yet pushed any",
-            restart_pipe(name, "")
+            "move the job, which sends the pipe's newest rows again, or all rows if it has not yet pushed any; for \
+             that, run this on a node that stays: {}",
+            restart_pipe(name, pipe.needed_limit, "")
         ),
         loses_rows: !pipe.catches_up,
     }

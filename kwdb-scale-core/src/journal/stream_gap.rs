@@ -17,6 +17,9 @@ pub struct StreamGap {
     /// `true` if it is a pipe.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pipe: bool,
+    /// See [`Pipe::needed_limit`](crate::rows::Pipe::needed_limit).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_limit: Option<u64>,
     /// Its state when the operation last read it.
     pub is_enabled: bool,
     /// The time from which to fill its target, by the server's clock. `None` means the creation of the
@@ -30,7 +33,7 @@ impl fmt::Display for StreamGap {
         if self.is_pipe {
             // KWDB takes no earlier watermark.
             let since = self.since.unwrap_or(Timestamp::constant(1, 0)).strftime("%Y-%m-%d %H:%M:%S");
-            let cure = restart_pipe(&name, &format!(", low_watermark='{since}'"));
+            let cure = restart_pipe(&self.name, self.needed_limit, &format!(", low_watermark='{since}'"));
             return write!(
                 f,
                 "pipe {name} may have missed rows written from {since}+00:00; to send them again, run: {cure}"

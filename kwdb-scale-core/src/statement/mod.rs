@@ -257,7 +257,9 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Settings(_) | Query::StoredSettings(_) => &["server_time", "present", "variable", "value"],
         Query::StartFlags => &["server_time", "present", "node_id", "args"],
         Query::Streams => &["server_time", "present", "name", "status", "end_time"],
-        Query::Pipes => &["server_time", "present", "name", "status", "job_id", "ignore_history"],
+        Query::Pipes => {
+            &["server_time", "present", "name", "status", "job_id", "ignore_history", "needed_limit"]
+        }
     }
 }
 
@@ -413,8 +415,13 @@ const SELECT_STREAMS: &str = "\
 /// `kwdb_internal.kwdb_pipes` does not name the job.
 const SELECT_PIPES: &str = "\
     SELECT true AS present, name, status, NULLIF(job_id, 0) AS job_id, \
-    parameters->'options'->>'ignore_history' AS ignore_history \
-    FROM system.kwdb_pipes";
+    parameters->'options'->>'ignore_history' AS ignore_history, \
+    CASE WHEN tables + enabled_tables > most::INT8 THEN tables + enabled_tables END AS needed_limit \
+    FROM system.kwdb_pipes \
+    LEFT JOIN (SELECT task_id, count(*) AS tables FROM system.kwdb_cdc_watermark GROUP BY task_id) ON task_id = id, \
+    (SELECT count(*) AS enabled_tables FROM system.kwdb_pipes AS p JOIN system.kwdb_cdc_watermark AS w \
+    ON w.task_id = p.id WHERE p.status = 'Enable'), \
+    (SELECT max(value) AS most FROM kwdb_internal.cluster_settings WHERE variable = 'ts.cdc.max_active_number')";
 
 /// Selects the number of replicas on each store, including learners. An empty store gets a row with 0.
 fn select_replica_counts(stores: &[StoreId]) -> String {

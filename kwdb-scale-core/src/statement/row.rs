@@ -6,8 +6,8 @@ use super::cell::{self, Cells, Table};
 use crate::fact::Fact;
 use crate::rows::{
     AbandonedRow, BlocksRow, ClusterRow, ColumnRow, ConnectionsRow, JobRow, LeaseRow, LivenessRow, MoveRow,
-    NodeRow, RangeKind, RangeLog, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow, StartFlagsRow,
-    StatementsRow, StoreRow, StreamRow, ZoneRow,
+    NodeRow, Pipe, RangeKind, RangeLog, RangeRow, ReplicaCountRow, RowCountRow, SettingRow, SizeRow,
+    StartFlagsRow, StatementsRow, StoreRow, StreamRow, ZoneRow,
 };
 use crate::start_command::{Arguments, ListenFlags, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -447,8 +447,12 @@ pub(super) fn parse_stream(cells: &Cells<'_>) -> Result<StreamRow, StatementErro
 
 pub(super) fn parse_pipe(cells: &Cells<'_>) -> Result<StreamRow, StatementError> {
     let is_enabled = cells.text("status") != Some("Disable");
-    let catches_up = cells.text("ignore_history") == Some("off");
-    Ok(StreamRow::of_pipe(cells.required("name")?, is_enabled, cells.number("job_id")?, catches_up))
+    let pipe = Pipe {
+        job_id: cells.number("job_id")?,
+        catches_up: cells.text("ignore_history") == Some("off"),
+        needed_limit: cells.number("needed_limit")?,
+    };
+    Ok(StreamRow::of_pipe(cells.required("name")?, is_enabled, pipe))
 }
 
 pub(super) fn stream_cells(row: &StreamRow) -> Vec<Option<String>> {
@@ -459,6 +463,7 @@ pub(super) fn stream_cells(row: &StreamRow) -> Vec<Option<String>> {
         Some(pipe) => {
             cells.push(pipe.job_id.map(|id| id.to_string()));
             cells.push(Some(if pipe.catches_up { "off" } else { "on" }.to_owned()));
+            cells.push(pipe.needed_limit.map(|limit| limit.to_string()));
         }
     }
     cells

@@ -88,7 +88,7 @@ fn node_status_is_parsed_although_its_times_have_a_zone() {
     }
 }
 
-/// The pipe was created through node 2, with the default options.
+/// The pipe was created through node 2, with the default options. It has six tables, and the limit is ten.
 #[test]
 fn pipe_names_its_job_and_no_job_of_a_new_cluster_is_unknown() {
     let Rows::Streams(pipes) = recorded_rows(V3_4_0, &Query::Pipes) else { panic!() };
@@ -98,6 +98,7 @@ fn pipe_names_its_job_and_no_job_of_a_new_cluster_is_unknown() {
     let job = jobs.iter().find(|job| Some(job.job_id) == pipe.job_id).unwrap();
     assert_eq!(job.coordinator, Some(NodeId(2)));
     assert!(pipes[0].is_enabled && !pipe.catches_up);
+    assert_eq!(pipe.needed_limit, Some(12));
     assert!(!jobs.iter().any(|job| job.is_unknown_on(&[NodeId(1), NodeId(2)])));
 }
 

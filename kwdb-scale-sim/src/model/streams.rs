@@ -1,6 +1,6 @@
 //! Streams and pipes. Their names, their states and the jobs of pipes are simulated, but no rows.
 
-use kwdb_scale_core::rows::StreamRow;
+use kwdb_scale_core::rows::{Pipe, StreamRow};
 use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_core::topology::release::Feature;
 
@@ -29,7 +29,10 @@ impl Cluster {
         let description = format!("computes and persists global low-water mark for pipe {name}");
         let job = self.add_job("PIPE WATERMARK", "running", &description);
         self.run_job_on(job, node);
-        self.pipes.insert(name.to_owned(), StreamRow::of_pipe(name, true, Some(job), catches_up));
+        let mut pipe = Pipe::default();
+        pipe.job_id = Some(job);
+        pipe.catches_up = catches_up;
+        self.pipes.insert(name.to_owned(), StreamRow::of_pipe(name, true, pipe));
     }
 
     /// Switches a pipe off, which ends its job.

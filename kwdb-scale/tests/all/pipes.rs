@@ -30,7 +30,9 @@ async fn node_that_runs_a_pipe_is_neither_removed_nor_stopped_until_the_job_has_
 
     let finding = refusal_by("streams", cluster.plan_within(Change::remove(["n4"]), PATIENCE).await);
     assert!(finding.message.contains("pipe p runs on node 4"), "{finding:?}");
-    assert!(finding.cure.unwrap().contains("ALTER PIPE p SET OPTIONS (enable='on', ignore_history='off');"));
+    assert!(
+        finding.cure.unwrap().contains(r#"ALTER PIPE "p" SET OPTIONS (enable='on', ignore_history='off');"#)
+    );
     assert!(!cluster.ok_to_stop(["n4"]).await.unwrap().is_yes());
     assert!(cluster.ok_to_stop(["n3"]).await.unwrap().is_yes());
 

@@ -163,7 +163,7 @@ pub(crate) enum Command {
         /// Answer no for any condition that cannot be tested, and is not accepted. That is the default.
         #[arg(long)]
         require_proof: bool,
-        /// Answer yes although a stream is enabled. Its target will miss rows.
+        /// Answer yes although a stream is enabled, or the node runs a pipe. Its target will miss rows.
         #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
         streams: Option<String>,
     },

@@ -64,6 +64,8 @@ fn create_tables_and_pipe(lab: &TestLab<'_>, sink: &TestLab<'_>) {
 
     let address =
         format!("mock://root@{}?topic_name=t&mock_sink_to_db=defaultdb.sink", sink.listen_addr("n1"));
+    // With this limit, KWDB creates the pipe, but does not switch it on again.
+    lab.sql(&["SET CLUSTER SETTING ts.cdc.max_active_number = 1"]);
     lab.ask("n3", &format!("CREATE PIPE p FOR TABLE plant.dense(*) WITH OPTIONS (sink = '{address}')"))
         .unwrap();
     // A new pipe misses the rows of its first seconds, whatever else happens.
@@ -81,8 +83,9 @@ fn follow_cure(lab: &TestLab<'_>, out: &Out) {
     let text = format!("{}\n{}", out.stdout, out.stderr);
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
 
-    for (start, _) in text.match_indices("ALTER PIPE").take(2) {
-        let (statement, _) = text[start..].split_once(';').unwrap();
+    let restart = text.find("ALTER PIPE").unwrap();
+    let start = text[..restart].rfind("SET CLUSTER SETTING ts.cdc").unwrap_or(restart);
+    for statement in text[start..].split(';').take(if start < restart { 3 } else { 2 }) {
         lab.ask("n1", statement).unwrap();
     }
 }

@@ -98,7 +98,14 @@ pub(in crate::execute) fn record_gaps(ctx: &mut Ctx<'_>) {
             None if is_pipe && !may_pipe_miss_rows(ctx, &stream) => continue,
             None => gap_start(ctx, &stream),
         };
-        gaps.push(StreamGap { name: stream.name, is_pipe, is_enabled: stream.is_enabled, since });
+        let needed_limit = stream.pipe.and_then(|pipe| pipe.needed_limit);
+        gaps.push(StreamGap {
+            name: stream.name,
+            is_pipe,
+            needed_limit,
+            is_enabled: stream.is_enabled,
+            since,
+        });
     }
 
     if gaps != *known {
