@@ -88,6 +88,9 @@ pub enum Defect {
     /// After a column was dropped, a scan or a copy can turn the NULLs of a later column into zeros (fixed by KWDB's
     /// commit ca62b1bf2).
     FalsifiesNulls,
+    /// If a device has more than 65,535 rows in memory, its copy keeps false counts and averages of each nullable
+    /// column for good, although its values are right (observed on V3.2.1).
+    CopiesFalseCounts,
     /// A receiver stores time-series rows uncompressed, until a compaction or a vacuum (ts_vgroup.cpp).
     UnpacksCopies,
     /// A receiver forgets which columns each device of a sparse table has used (ts_batch_data_worker.cpp).
@@ -102,7 +105,9 @@ impl Defect {
             Self::MountsSegments => (ALWAYS, Some(Version::new(3, 0, 0))),
             Self::CopyHidesNeighbour => (Version::new(3, 0, 0), Some(Version::new(3, 1, 0))),
             Self::UnreliableSeriesMoves => (ALWAYS, Some(Version::new(3, 2, 0))),
-            Self::FalsifiesNulls => (Version::new(3, 0, 0), Some(Version::new(3, 2, 2))),
+            Self::FalsifiesNulls | Self::CopiesFalseCounts => {
+                (Version::new(3, 0, 0), Some(Version::new(3, 2, 2)))
+            }
             Self::UnpacksCopies | Self::ForgetsUsedColumns => (Version::new(3, 2, 2), None),
         }
     }

@@ -245,3 +245,33 @@ async fn answer_warns_against_a_kill_if_time_series_writes_are_not_logged() {
     let answer = cluster.ok_to_stop(["n4"]).await.unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("kill -9 loses"), "{answer}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn refusal_names_every_table_whose_nulls_are_at_risk() {
+    let (world, cluster) = plant("V3.2.1", 3);
+    let names = Vec::from_iter((1..=7).map(|number| format!("t{number}")));
+    for name in &names {
+        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", name, 1) };
+        world.cluster().create_table(table).unwrap();
+        world.cluster().drop_column("plant", name).unwrap();
+    }
+
+    let finding = refusal_by("ts-nulls", cluster.plan_within(Change::add(["n9"]), PATIENCE).await);
+    assert!(
+        names.iter().all(|name| format!("{finding:?}").contains(&format!("plant.{name}"))),
+        "{finding:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn plan_warns_of_false_counts_where_a_copy_keeps_them() {
+    for (release, warns) in [("V3.2.1", true), ("V3.2.2", false)] {
+        let (_world, cluster) = plant(release, 3);
+        let plan = cluster.plan(Change::add(["n9"])).await.unwrap();
+        assert_eq!(
+            finding(&plan, "ts-release").is_some_and(|it| it.message.contains("65,535")),
+            warns,
+            "{release}"
+        );
+    }
+}

@@ -45,12 +45,15 @@ fn find_endangered_nulls(cx: &Context<'_>) -> Vec<Problem> {
     let problem = match &cx.details.series.tables {
         Fact::Unknown(why) => Problem::unknown("whether a time-series table has had a column dropped", why),
         Fact::Known(tables) => {
-            let Some(names) = name_copied(cx, tables, TableRow::has_endangered_nulls) else {
+            let names = name_copied(cx, tables, TableRow::has_endangered_nulls);
+            if names.is_empty() {
                 return Vec::new();
-            };
-            Problem::new(format!(
-                "on {release}, a copy can turn NULLs into zeros after a column was dropped, as in {names}"
-            ))
+            }
+            name_tables(&names, |names| {
+                format!(
+                    "on {release}, a copy can turn NULLs into zeros after a column was dropped, as in {names}"
+                )
+            })
         }
     };
 
@@ -79,18 +82,30 @@ fn find_sparse_tables(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let effect = "SELECT * for one device returns all columns after a copy, and not only those in use";
-    let message = match &cx.details.series.tables {
-        Fact::Unknown(why) => format!("which tables are sparse is unknown: {why}; in those, {effect}"),
-        Fact::Known(tables) => match name_copied(cx, tables, |table| table.is_sparse) {
-            Some(names) => format!("in the sparse tables {names}, {effect}"),
-            None => return Vec::new(),
-        },
+    let problem = match &cx.details.series.tables {
+        Fact::Unknown(why) => {
+            Problem::new(format!("which tables are sparse is unknown: {why}; in those, {effect}"))
+        }
+        Fact::Known(tables) => {
+            let names = name_copied(cx, tables, |table| table.is_sparse);
+            if names.is_empty() {
+                return Vec::new();
+            }
+            name_tables(&names, |names| format!("in the sparse tables {names}, {effect}"))
+        }
     };
-    vec![Problem::new(message).cure("let clients name the columns that they read; no value changes")]
+    vec![problem.cure("let clients name the columns that they read; no value changes")]
+}
+
+/// The message gets the first names, and the evidence gets the others.
+fn name_tables(names: &[String], message: impl FnOnce(String) -> String) -> Problem {
+    let others = names.get(TABLES_IN_MESSAGE as usize..).filter(|others| !others.is_empty());
+    Problem::new(message(truncated_list(names, TABLES_IN_MESSAGE).join(", ")))
+        .evidence(others.map(|others| format!("the others: {}", others.join(", "))))
 }
 
 /// Lists the `tables` that are `wanted`, and of which the change can copy a range.
-fn name_copied(cx: &Context<'_>, tables: &[TableRow], wanted: fn(&TableRow) -> bool) -> Option<String> {
+fn name_copied(cx: &Context<'_>, tables: &[TableRow], wanted: fn(&TableRow) -> bool) -> Vec<String> {
     let can_move =
         |range: &&RangeRow| !cx.change.add.is_empty() || cx.leaving.iter().any(|node| node.holds(range));
     let copied =
@@ -100,11 +115,7 @@ fn name_copied(cx: &Context<'_>, tables: &[TableRow], wanted: fn(&TableRow) -> b
     let found = tables
         .iter()
         .filter(|table| wanted(table) && copied.contains(&(Some(&table.database), Some(&table.name))));
-    let names = truncated_list(
-        found.map(|table| text(&format!("{}.{}", table.database, table.name))),
-        TABLES_IN_MESSAGE,
-    );
-    (!names.is_empty()).then(|| names.join(", "))
+    found.map(|table| text(&format!("{}.{}", table.database, table.name))).collect()
 }
 
 pub(super) const UNCOUNTABLE_ROWS: Risk = Risk {

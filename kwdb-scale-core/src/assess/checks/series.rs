@@ -39,30 +39,41 @@ fn check_moves_double_no_rows(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) const TS_RELEASE: Check = Check {
     name: "ts-release",
-    what: "a cluster with time-series data runs V3.2.0 or newer",
+    what: "a cluster with time-series data runs [V3.2.2 or newer](../releases.md)",
     source: "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)",
     severities: Severities::for_changes(Severity::Warn),
     run: warn_old_release,
     ..Check::DEFAULT
 };
 
+/// The defects whose conditions nothing in the cluster shows, so that they cannot refuse a change.
+const HARMS_OF_MOVES: [(Defect, &str); 3] = [
+    (
+        Defect::UnreliableSeriesMoves,
+        "time-series ranges move only at KWDB's own pace, and those of a dropped database may never move, which stalls \
+         a removal",
+    ),
+    (
+        Defect::CopyHidesNeighbour,
+        "a copy can also hide rows of other ranges on its receiver, so run status --rows afterwards",
+    ),
+    (
+        Defect::CopiesFalseCounts,
+        "a copy keeps false counts and averages of a device that has got over 65,535 rows since the last checkpoint, \
+         so stop bulk loads first",
+    ),
+];
+
 fn warn_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let release = cx.obs.capabilities();
-    if !release.suffers(Defect::UnreliableSeriesMoves) || !cx.moves_series() {
+    let harms = HARMS_OF_MOVES.iter().filter(|(defect, _)| release.suffers(*defect));
+    let harms = Vec::from_iter(harms.map(|(_, harm)| *harm));
+    if harms.is_empty() || !cx.moves_series() {
         return Vec::new();
     }
 
-    let mut message = format!(
-        "on {release}, time-series ranges move only at KWDB's own pace, and those of a dropped database \
-         may never move, which stalls a removal"
-    );
-    if release.suffers(Defect::CopyHidesNeighbour) {
-        message.push_str(
-            "; a copy can also hide rows of other ranges on its receiver, so run status --rows afterwards",
-        );
-    }
     let cure = format!("upgrade to {}; replace a dead node before that", release.best_upgrade());
-    vec![Problem::new(message).cure(cure)]
+    vec![Problem::new(format!("on {release}, {}", harms.join("; "))).cure(cure)]
 }
 
 pub(super) const TS_DROPPED: Check = Check {

@@ -64,7 +64,7 @@ case! {
     },
     request: scale_in(&[5]),
     refused_by: [],
-    warned_by: ["constraints-name", "ts-disk-unknown"],
+    warned_by: ["constraints-name", "ts-disk-unknown", "ts-release"],
 }
 
 case! {

@@ -154,7 +154,8 @@ impl Scene {
 
         let notable =
             assessment.findings.iter().filter(|f| f.severity > Severity::Info || f.check == "host-untold");
-        let notable: Vec<_> = notable.collect();
+        // The scenes run V3.2.1, of which every change of time-series data is warned.
+        let notable: Vec<_> = notable.filter(|f| f.check != "ts-release").collect();
         assert_eq!(notable.len(), 1, "{all:#?}");
         assert_eq!((notable[0].check.as_str(), notable[0].severity), (check, severity), "{all:#?}");
 

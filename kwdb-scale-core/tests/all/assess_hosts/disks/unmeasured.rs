@@ -68,7 +68,8 @@ fn warns_if_the_time_series_disk_of_a_replacement_host_cannot_be_measured() {
     let ts_disk = scene.machine(NEW_HOST).file_systems.last_mut().unwrap();
     ts_disk.space = Fact::unknown("df hangs");
 
-    assert_eq!(checks_with(&scene.assess(replace(&[3], &[NEW_HOST])), Severity::Warn), ["ts-disk-unknown"]);
+    let warnings = ["ts-disk-unknown", "ts-release"];
+    assert_eq!(checks_with(&scene.assess(replace(&[3], &[NEW_HOST])), Severity::Warn), warnings);
 }
 
 #[test]
