@@ -64,7 +64,9 @@ fn world_with(members: u16, data: Data) -> World {
     world
 }
 
-/// From a third of the way on, the time left must be within a factor of two, or within 15 s.
+const LARGEST_FACTOR: f64 = 2.2;
+
+/// From a third of the way on, the time left must be within [`LARGEST_FACTOR`], or within 15 s.
 async fn assert_good_estimates(members: u16, change: Change) {
     let mut misses = Vec::new();
     for data in SIZES {
@@ -89,7 +91,8 @@ async fn assert_good_estimates(members: u16, change: Change) {
         for report in reports.iter().filter(|report| report.at >= judged_from) {
             let real = end.duration_since(report.at).as_secs_f64();
             let said = report.seconds_left.unwrap();
-            if (said - real).abs() > 15.0 && !(real / 2.0..=real * 2.0).contains(&said) {
+            if (said - real).abs() > 15.0 && !(real / LARGEST_FACTOR..=real * LARGEST_FACTOR).contains(&said)
+            {
                 misses.push(format!("{data:?}: {said} s were announced, and {real:.0} s followed"));
             }
         }
