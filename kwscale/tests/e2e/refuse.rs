@@ -248,7 +248,7 @@ pub(crate) fn refuses_to_add_an_unsuitable_host(case: &Case) {
     store_in_use_is_refused(&lab);
 
     lab.kwscale(&["plan", "scale-out", "n4"]).exit(0);
-    hosts_reports_the_facts(&lab);
+    hosts_reports_the_facts(case, &lab);
 }
 
 fn old_data_is_refused(lab: &TestLab<'_>) {
@@ -266,7 +266,7 @@ fn wrong_or_missing_kwbase_is_refused(lab: &TestLab<'_>) {
     let other = lab.inside("other-kwbase");
     let script = format!(
         r#"#!/bin/sh
-if [ "$1" = version ]; then '{kwbase}' "$@" | sed 's/V3.2.1/V3.1.0/'; else exec '{kwbase}' "$@"; fi
+if [ "$1" = version ]; then '{kwbase}' "$@" | sed 's/V3[.0-9]*/V3.1.0/'; else exec '{kwbase}' "$@"; fi
 "#,
         kwbase = kwbase.display()
     );
@@ -325,8 +325,8 @@ fn store_in_use_is_refused(lab: &TestLab<'_>) {
     node.wait().unwrap();
 }
 
-fn hosts_reports_the_facts(lab: &TestLab<'_>) {
-    lab.kwscale(&["hosts"]).exit(0).says(&["n1", "n4", "V3.2.1", "GiB free"]);
+fn hosts_reports_the_facts(case: &Case, lab: &TestLab<'_>) {
+    lab.kwscale(&["hosts"]).exit(0).says(&["n1", "n4", &case.release().to_string(), "GiB free"]);
 
     let hosts = lab.kwscale(&["hosts", "n1", "n4", "--format", "json"]).exit(0).json();
     let machine = |name: &str| hosts["hosts"][name]["known"]["machine"].clone();

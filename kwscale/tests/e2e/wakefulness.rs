@@ -52,8 +52,11 @@ pub(crate) fn stalled_output_holds_up_neither_the_operation_nor_its_signals(case
 pub(crate) fn hook_ends_with_a_killed_operation(case: &Case) {
     let lab = case.lab(4, 40, &[]);
     let pid_file = lab.path("hook.pid");
+    // The process that ends a hook starts just after it, so the kill must not come at once.
     lab.rewrite(|text| {
-        format!("{text}\n[hooks]\nleaving = [\"sh\", \"-c\", \"echo $$ >{pid_file}; sleep 600; true\"]\n")
+        format!(
+            "{text}\n[hooks]\nleaving = [\"sh\", \"-c\", \"sleep 2; echo $$ >{pid_file}; sleep 600; true\"]\n"
+        )
     });
     let running = lab.start(&["apply", &lab.plan(&["scale-in", "4"]), "--yes"]);
 

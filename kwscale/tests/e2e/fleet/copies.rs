@@ -114,7 +114,7 @@ fn copied_unit_is_judged(fleet: &Fleet<'_>) {
         "db4",
         &format!(
             "cp {UNIT} /root/unit; rmdir /var/lib/kaiwudb; mkdir /opt/old; cd /opt/old; \
-             printf '#!/bin/sh\\n/usr/local/kaiwudb/bin/kwbase version | sed s/3.2.1/3.1.0/' >kwbase; \
+             printf '#!/bin/sh\\n/usr/local/kaiwudb/bin/kwbase version | sed s/V3[.0-9]*/V3.1.0/' >kwbase; \
              printf '#!/bin/sh\\ntouch /tmp/started' >kwbase.sh; chmod +x kwbase*"
         ),
     );

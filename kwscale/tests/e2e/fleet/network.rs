@@ -1,9 +1,10 @@
 //! New nodes whose names or addresses can keep the members from connecting to them.
 
+use kwdb_scale::core::topology::release::{Capabilities, Feature};
 use kwdb_scale_sim::lab::NO_REPORTS;
 
 use super::with_spare_db4;
-use crate::support::{Case, REFUSED};
+use crate::support::{Case, REFUSED, STOPPED};
 
 const ADD: &str = "scale-out db4 --no-await-balance";
 
@@ -53,15 +54,25 @@ joined = ["/usr/bin/touch", "/home/ops/joined"]"#;
     fleet.append_configuration(hooks);
     fleet.plan(ADD);
 
+    let open_port = || {
+        fleet.ops("test -e joined").exit(1);
+        fleet.root("db4", &format!("iptables -D {REJECT_MEMBERS}"));
+    };
     let mut applying = fleet.start(&["ssh", "adm", "kwscale apply plan.json --yes"]);
-    case.until("it waits for the port", 60, || {
-        applying.assert_running();
-        applying.stderr().contains("to reach the RPC port 10.77.5.14:26257")
-    });
-    fleet.ops("test -e joined").exit(1);
 
-    fleet.root("db4", &format!("iptables -D {REJECT_MEMBERS}"));
-    applying.end(case).exit(0);
+    // Simulated processes talk through their model, so no firewall keeps them from joining.
+    if case.real.is_some() && Capabilities::of(Some(case.release())).has(Feature::DialBack) {
+        applying.end(case).exit(STOPPED).says(&["open TCP port 26257 of host db4"]);
+        open_port();
+        fleet.ops("kwscale resume --yes").exit(0);
+    } else {
+        case.until("it waits for the port", 60, || {
+            applying.assert_running();
+            applying.stderr().contains("to reach the RPC port 10.77.5.14:26257")
+        });
+        open_port();
+        applying.end(case).exit(0);
+    }
     fleet.ops("test -e joined").exit(0);
 }
 

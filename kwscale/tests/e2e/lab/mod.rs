@@ -171,7 +171,7 @@ fn second_init_fails(bench: &Bench) {
 }
 
 fn version_is_printed(bench: &Bench) {
-    assert!(bench.kwbase(&["version"]).out.starts_with("KaiwuDB Version:  V3.2.1\n"));
+    assert!(bench.kwbase(&["version"]).out.starts_with("KaiwuDB Version:  V3.4.0\n"));
 }
 
 fn unknown_command_fails(bench: &Bench) {
