@@ -1,10 +1,11 @@
 //! Invariant 21: an operation leaves no short copy behind, and spreads none.
 
 use kwdb_scale::core::journal::{Act, Record};
-use kwdb_scale::core::plan::Step;
+use kwdb_scale::core::plan::{Plan, Step};
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::{End, NodeId};
 
+use crate::nodes::Node;
 use crate::outcomes::Outcome;
 use crate::probe::Probe;
 
@@ -27,7 +28,9 @@ impl Probe {
     pub(crate) fn check_copies(&self, entry: &Record) {
         let operation = self.record().running().clone();
         let ledger = &operation.ledger;
-        if ledger.plan.request.operation.is_repair() || ledger.accepted().contains("replica-rows") {
+        let is_exempt =
+            ledger.plan.request.operation.is_repair() || ledger.accepted().contains("replica-rows");
+        if is_exempt || self.are_all_copies_foreign(&ledger.plan) {
             return self.record().copies.forget_run();
         }
 
@@ -49,6 +52,13 @@ impl Probe {
             Record::Ended { end } => self.check_copies_at_end(end, &short, &lost),
             _ => {}
         }
+    }
+
+    /// A change that copies no time-series range counts none, so it cannot see what a person's decommission copies.
+    fn are_all_copies_foreign(&self, plan: &Plan) -> bool {
+        let copies_series = plan.findings.iter().any(|finding| finding.check == "rows-compared");
+        let is_foreign = |node: &Node| node.is_leaving() && !plan.change.remove.contains(&node.id);
+        !copies_series && self.nodes().iter().any(is_foreign)
     }
 
     fn check_copies_at_end(&self, end: &End, short: &[(RangeId, NodeId)], lost: &[RangeId]) {
