@@ -226,12 +226,15 @@ pub(crate) fn only_damage_is_called_a_crash(case: &Case) {
     }
 
     damage_n3(case, &lab);
-    let mut crashed = None;
-    case.until("a count crashes a member", 120, || {
-        crashed = compare_replicas(&lab).rows.pointer("/crashes/0/node").cloned();
-        crashed.is_some()
+    // A server that checks the size of each file leaves a torn one out, and does not crash.
+    case.until("n3 crashes in a count, or is short", 120, || {
+        let rows = compare_replicas(&lab).rows;
+        let nodes_with =
+            |fault: &str| Vec::from_iter(rows[fault].as_array().into_iter().flatten().map(|it| &it["node"]));
+        let crashed = nodes_with("crashes");
+        assert!(crashed.iter().all(|node| **node == 3), "{rows}");
+        !crashed.is_empty() || nodes_with("short").contains(&&Value::from(3))
     });
-    assert_eq!(crashed, Some(3.into()));
 }
 
 /// A count crashes only if it reads a header of a block far beyond the end of its file.

@@ -13,6 +13,7 @@ const SEED: u64 = 1;
 const ROWS: i32 = 500;
 const ROW_WITH_NEGATIVE_INFINITY: i32 = ROWS;
 const READS: usize = 12;
+const SPECIAL_FLOATS: [&str; 4] = ["NaN", "+Inf", "-0", "0"];
 
 const COLUMNS: [(&str, &str); 13] = [
     ("f8", "FLOAT8"),
@@ -48,7 +49,9 @@ pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
     site.kill_members();
     site.start(&MEMBERS);
 
-    site.lab.sql(&Vec::from_iter(insert_rows().iter().map(String::as_str)));
+    let has_negative_infinity = try_negative_infinity(&site);
+    let special_float4 = if has_negative_infinity { SPECIAL_FLOATS } else { ["NaN", "NaN", "-0", "0"] };
+    site.lab.sql(&Vec::from_iter(insert_rows(special_float4).iter().map(String::as_str)));
     let source = read_cells(&site);
     assert_has_awkward_rows(&source);
 
@@ -63,8 +66,13 @@ pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
         .kwscale(&["rewrite-rows", "--yes"])
         .exit(SHORT_REPLICA)
         .says(&["plant.bits: nothing was written", "--trust"]);
-    let out = site.lab.kwscale(&["rewrite-rows", "--yes", "--trust", "n1,n2"]).exit(SHORT_REPLICA);
-    out.says(&["\n  1 rows cannot be written exactly", &format!("', {ROW_WITH_NEGATIVE_INFINITY}\n")]);
+    let out = site.lab.kwscale(&["rewrite-rows", "--yes", "--trust", "n1,n2"]);
+    if has_negative_infinity {
+        out.exit(SHORT_REPLICA)
+            .says(&["\n  1 rows cannot be written exactly", &format!("', {ROW_WITH_NEGATIVE_INFINITY}\n")]);
+    } else {
+        out.exit(0);
+    }
 
     site.lab.sql(&["RESET CLUSTER SETTING sql.auto_limit.quantity"]);
     site.lab.sql(&[&format!("SET CLUSTER SETTING {FOLLOWER_READS} = 0.000001")]);
@@ -79,9 +87,18 @@ pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
     }
 }
 
+/// KWDB has no literal for negative infinity. V3.2.1 lets a `FLOAT4` overflow to it, and V3.4.0 takes no infinite `FLOAT4`.
+fn try_negative_infinity(site: &Site<'_>) -> bool {
+    let row = format!("(1760000000000000000, {ROW_WITH_NEGATIVE_INFINITY}, -1e300)");
+    let inserted = site.lab.ask("n1", &format!("INSERT INTO plant.bits (ts, id, f4) VALUES {row}"));
+    inserted.inspect_err(|error| assert!(error.contains("out of range"), "{error}")).is_ok()
+}
+
 fn assert_has_awkward_rows(source: &Cells) {
     let has = |row, column, value: &str| source[&(row, column)].as_deref() == Some(value);
-    assert!(has(ROW_WITH_NEGATIVE_INFINITY, "f4", &bits(f64::NEG_INFINITY)));
+    if source.contains_key(&(ROW_WITH_NEGATIVE_INFINITY, "f4")) {
+        assert!(has(ROW_WITH_NEGATIVE_INFINITY, "f4", &bits(f64::NEG_INFINITY)));
+    }
 
     for float in [-0.0, f64::INFINITY] {
         let rows = (0..ROWS).filter(|row| has(*row, "f8", &bits(float)));
@@ -106,18 +123,16 @@ fn all_columns() -> impl Iterator<Item = (&'static str, &'static str)> {
     COLUMNS.into_iter().chain(TAGS)
 }
 
-fn insert_rows() -> Vec<String> {
+fn insert_rows(special_float4: [&str; 4]) -> Vec<String> {
     let mut random = Random::new(SEED);
     let names = Vec::from_iter(all_columns().map(|(name, _)| name)).join(", ");
 
-    // KWDB has no literal for negative infinity, but lets a `FLOAT4` overflow.
-    let mut inserts = vec![format!(
-        "INSERT INTO plant.bits (ts, id, f4) VALUES (1760000000000000000, {ROW_WITH_NEGATIVE_INFINITY}, -1e300)"
-    )];
+    let mut inserts = Vec::new();
     for row in 0..ROWS {
         let nanoseconds = 1_760_000_000_000_000_000 + random.below(10_000_000_000_000);
         let values =
-            Vec::from_iter(all_columns().map(|(_, kind)| draw_literal(&mut random, kind))).join(", ");
+            Vec::from_iter(all_columns().map(|(_, kind)| draw_literal(&mut random, kind, special_float4)))
+                .join(", ");
         inserts.push(format!(
             "INSERT INTO plant.bits (ts, id, {names}) VALUES ({nanoseconds}, {row}, {values})"
         ));
@@ -125,12 +140,13 @@ fn insert_rows() -> Vec<String> {
     inserts
 }
 
-fn draw_literal(random: &mut Random, kind: &str) -> String {
+fn draw_literal(random: &mut Random, kind: &str, special_float4: [&str; 4]) -> String {
     let bits = random.below(usize::MAX) as u64;
     let length = random.below(4);
     match kind {
         _ if random.one_in(10) => "NULL".to_owned(),
-        "FLOAT4" | "FLOAT8" if random.one_in(4) => random.one_of(["NaN", "+Inf", "-0", "0"]).to_owned(),
+        "FLOAT4" if random.one_in(4) => random.one_of(special_float4).to_owned(),
+        "FLOAT8" if random.one_in(4) => random.one_of(SPECIAL_FLOATS).to_owned(),
         "FLOAT4" => format!("{:e}", f64::from(f32::from_bits(bits as u32))),
         "FLOAT8" => format!("{:e}", f64::from_bits(bits)),
         "INT2" => (bits as i16).to_string(),
