@@ -460,7 +460,7 @@ impl Observation {
     /// Returns the lowest release among the nodes that are up.
     pub fn version(&self) -> Fact<Version> {
         let mut lowest: Option<Version> = None;
-        for node in self.nodes.values().filter(|n| n.class != NodeClass::Removed && !n.is_silent()) {
+        for node in self.nodes_up() {
             match node.version() {
                 Fact::Known(v) => lowest = Some(lowest.map_or(v, |l| l.min(v))),
                 Fact::Unknown(why) => return Fact::Unknown(format!("of {}: {why}", node.id)),
@@ -472,9 +472,11 @@ impl Observation {
     /// Returns the capabilities of the lowest release among the nodes that are up. A node whose build is unknown does not
     /// hide the defects of the others.
     pub(crate) fn capabilities(&self) -> Capabilities {
-        let running =
-            self.nodes.values().filter(|node| node.class != NodeClass::Removed && !node.is_silent());
-        Capabilities::of(running.filter_map(|node| node.version().known().copied()).min())
+        Capabilities::of(self.nodes_up().filter_map(|node| node.version().known().copied()).min())
+    }
+
+    fn nodes_up(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| node.class != NodeClass::Removed && !node.is_silent())
     }
 
     /// Returns the current value of a setting, or `Known(None)` if the server does not have that setting.

@@ -107,7 +107,7 @@ pub(crate) struct RequestOptions {
     /// The refusal says whether its risk can be accepted.
     #[arg(long, global = true, value_name = "CHECK", value_delimiter = ',', value_parser = parse_risk)]
     pub(crate) accept: Vec<String>,
-    /// What to do while a stream is enabled, or a leaving node runs a pipe.
+    /// Refuse or continue if a stream is enabled, or a leaving node runs a pipe.
     ///
     /// To ignore it is the same as --accept streams.
     #[arg(

@@ -43,18 +43,14 @@ fn find_endangered_nulls(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let problem = match &cx.details.series.tables {
-        Fact::Unknown(why) => Problem::unknown("whether a time-series table has had a column dropped", why),
-        Fact::Known(tables) => {
-            let names = name_copied(cx, tables, TableRow::has_endangered_nulls);
-            if names.is_empty() {
-                return Vec::new();
-            }
-            name_tables(&names, |names| {
-                format!(
-                    "on {release}, a copy can turn NULLs into zeros after a column was dropped, as in {names}"
-                )
-            })
+        Fact::Unknown(why) => {
+            Some(Problem::unknown("whether a time-series table has had a column dropped", why))
         }
+        Fact::Known(tables) => name_copied(cx, tables, TableRow::has_endangered_nulls, |names| {
+            format!(
+                "on {release}, a copy can turn NULLs into zeros after a column was dropped, as in {names}"
+            )
+        }),
     };
 
     let mut cure =
@@ -63,7 +59,7 @@ fn find_endangered_nulls(cx: &Context<'_>) -> Vec<Problem> {
         let lost = format_node_ids(&cx.change.remove);
         cure = format!("keep the disks of {lost}, which have the true values; after the repair, {cure}");
     }
-    vec![problem.cure(cure).warn_if(!causes_copies(cx))]
+    Vec::from_iter(problem.map(|problem| problem.cure(cure).warn_if(!causes_copies(cx))))
 }
 
 pub(super) const TS_SPARSE: Check = Check {
@@ -84,28 +80,27 @@ fn find_sparse_tables(cx: &Context<'_>) -> Vec<Problem> {
     let effect = "SELECT * for one device returns all columns after a copy, and not only those in use";
     let problem = match &cx.details.series.tables {
         Fact::Unknown(why) => {
-            Problem::new(format!("which tables are sparse is unknown: {why}; in those, {effect}"))
+            Some(Problem::new(format!("which tables are sparse is unknown: {why}; in those, {effect}")))
         }
-        Fact::Known(tables) => {
-            let names = name_copied(cx, tables, |table| table.is_sparse);
-            if names.is_empty() {
-                return Vec::new();
-            }
-            name_tables(&names, |names| format!("in the sparse tables {names}, {effect}"))
-        }
+        Fact::Known(tables) => name_copied(
+            cx,
+            tables,
+            |table| table.is_sparse,
+            |names| format!("in the sparse tables {names}, {effect}"),
+        ),
     };
-    vec![problem.cure("let clients name the columns that they read; no value changes")]
+    let cure = "let clients name the columns that they read; no value changes";
+    Vec::from_iter(problem.map(|problem| problem.cure(cure)))
 }
 
-/// The message gets the first names, and the evidence gets the others.
-fn name_tables(names: &[String], message: impl FnOnce(String) -> String) -> Problem {
-    let others = names.get(TABLES_IN_MESSAGE as usize..).filter(|others| !others.is_empty());
-    Problem::new(message(truncated_list(names, TABLES_IN_MESSAGE).join(", ")))
-        .evidence(others.map(|others| format!("the others: {}", others.join(", "))))
-}
-
-/// Lists the `tables` that are `wanted`, and of which the change can copy a range.
-fn name_copied(cx: &Context<'_>, tables: &[TableRow], wanted: fn(&TableRow) -> bool) -> Vec<String> {
+/// Returns a problem if the change can copy a range of `tables` that are `wanted`. Its `message` gets their first names,
+/// and its evidence gets the others.
+fn name_copied(
+    cx: &Context<'_>,
+    tables: &[TableRow],
+    wanted: fn(&TableRow) -> bool,
+    message: impl FnOnce(String) -> String,
+) -> Option<Problem> {
     let can_move =
         |range: &&RangeRow| !cx.change.add.is_empty() || cx.leaving.iter().any(|node| node.holds(range));
     let copied =
@@ -115,7 +110,14 @@ fn name_copied(cx: &Context<'_>, tables: &[TableRow], wanted: fn(&TableRow) -> b
     let found = tables
         .iter()
         .filter(|table| wanted(table) && copied.contains(&(Some(&table.database), Some(&table.name))));
-    found.map(|table| text(&format!("{}.{}", table.database, table.name))).collect()
+    let names = Vec::from_iter(found.map(|table| text(&format!("{}.{}", table.database, table.name))));
+    if names.is_empty() {
+        return None;
+    }
+
+    let problem = Problem::new(message(truncated_list(&names, TABLES_IN_MESSAGE).join(", ")));
+    let others = names.get(TABLES_IN_MESSAGE as usize..).filter(|others| !others.is_empty());
+    Some(problem.evidence(others.map(|others| format!("the others: {}", others.join(", ")))))
 }
 
 pub(super) const UNCOUNTABLE_ROWS: Risk = Risk {
