@@ -21,8 +21,7 @@ pub async fn run_hook(mut command: Command) -> Result<(), PortError> {
     command.output_cap = KEPT_BYTES;
     let mut prepared = command_without_secrets(program(&command)?);
     prepared.args(command.argv.iter().skip(1)).envs(&command.env);
-    let mut group = ProcessGroup::launch(&command, prepared).await?;
-    group.end_with_this_process()?;
+    let group = ProcessGroup::launch_watched(&command, prepared).await?;
 
     let Finished { end, stdout, stderr } = run_to_end(&command, group, Keep::End, None).await?;
     let (kind, reason) = match end {

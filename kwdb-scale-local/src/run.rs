@@ -75,15 +75,15 @@ pub(crate) async fn run_to_end(
     })
 }
 
-/// Starts the command as the leader of a new process group. Retries while the executable is still open for
-/// writing.
-async fn launch(command: &Command, prepared: StdCommand) -> Result<Child, PortError> {
+/// Starts the command in the process group `group`, or as the leader of a new one. Retries while the executable is
+/// still open for writing.
+async fn launch(command: &Command, prepared: StdCommand, group: Option<Pid>) -> Result<Child, PortError> {
     let mut tokio_command = tokio::process::Command::from(prepared);
     tokio_command
         .stdin(if command.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .process_group(0);
+        .process_group(Pid::as_raw(group));
 
     let mut tries = 0;
     loop {
@@ -146,9 +146,9 @@ async fn run_until_stopped(
     caller_gone: &mut oneshot::Receiver<()>,
 ) -> StopReason {
     let mut deadline = pin!(sleep(command.deadline));
-    let out_pipe = group.leader.stdout.take();
-    let err_pipe = group.leader.stderr.take();
-    let in_pipe = group.leader.stdin.take();
+    let out_pipe = group.command.stdout.take();
+    let err_pipe = group.command.stderr.take();
+    let in_pipe = group.command.stdin.take();
     let mut read = pin!(async { tokio::join!(out.read_from(out_pipe), err.read_from(err_pipe)) });
     let mut write = pin!(write_stdin(in_pipe, command.stdin.as_deref().unwrap_or_default()));
 
@@ -156,7 +156,7 @@ async fn run_until_stopped(
     let mut all_written = false;
     let why = loop {
         tokio::select! {
-            status = group.leader.wait() => break StopReason::Exited(status),
+            status = group.command.wait() => break StopReason::Exited(status),
             _ = &mut read, if !all_read => all_read = true,
             () = &mut write, if !all_written => all_written = true,
             () = &mut deadline => break StopReason::Deadline,
@@ -200,58 +200,64 @@ async fn write_stdin(pipe: Option<ChildStdin>, bytes: &[u8]) {
 /// A command and its process group. Dropping this while the command runs kills the group, which happens only
 /// when the runtime shuts down.
 pub(crate) struct ProcessGroup {
-    leader: Child,
+    command: Child,
+    /// It is not reused while any process of the group lives.
+    id: Option<Pid>,
     watchdog: Option<Child>,
 }
 
 impl ProcessGroup {
     pub(crate) async fn launch(command: &Command, prepared: StdCommand) -> Result<Self, PortError> {
-        Ok(Self { leader: launch(command, prepared).await?, watchdog: None })
+        let command = launch(command, prepared, None).await?;
+        Ok(Self { id: pid_of(&command), command, watchdog: None })
     }
 
-    /// Starts a shell that terminates the group once its input closes. The kernel closes that however this process
-    /// ends, and an orderly end kills the shell first.
-    pub(crate) fn end_with_this_process(&mut self) -> Result<(), PortError> {
-        const SCRIPT: &str = r#"read -r _; kill -TERM "-$1" && sleep 1 && kill -KILL "-$1""#;
+    /// Launches a command that ends with this process. A shell terminates the group once its input closes. The kernel
+    /// closes that however this process ends, and an orderly end kills the shell first.
+    pub(crate) async fn launch_watched(command: &Command, prepared: StdCommand) -> Result<Self, PortError> {
+        const SCRIPT: &str = r#"trap '' TERM; read -r _; kill -TERM "-$$"; sleep 1; kill -KILL "-$$""#;
 
-        let Some(group) = self.leader.id() else { return Ok(()) };
+        // The shell begins the group, so that the command never runs without it.
         let mut shell = tokio::process::Command::from(command_without_secrets("/bin/sh"));
-        shell.args(["-c", SCRIPT, "sh", &group.to_string()]).process_group(0);
+        shell.args(["-c", SCRIPT]).process_group(0).kill_on_drop(true);
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let watchdog = shell.spawn().map_err(|e| start_error("/bin/sh", e))?;
 
-        self.watchdog = Some(shell.spawn().map_err(|e| start_error("/bin/sh", e))?);
-        Ok(())
+        let id = pid_of(&watchdog);
+        Ok(Self { command: launch(command, prepared, id).await?, id, watchdog: Some(watchdog) })
     }
 
-    fn signal(&self, id: Option<u32>, signal: Signal) {
-        let pid = id.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        if let Some(pid) = pid {
+    fn signal(&self, signal: Signal) {
+        if let Some(id) = self.id {
             // Fails only if the group has no process left.
-            let _ = kill_process_group(pid, signal);
+            let _ = kill_process_group(id, signal);
         }
     }
 
     /// Sends SIGTERM to the process group, and SIGKILL once the command has exited or `TERM_GRACE` has
     /// passed.
     async fn terminate(&mut self) {
-        // `leader` is the command's process, whose id is that of the group. Save it, because `id()` returns
-        // `None` after `wait`, while child processes may still run. The id is not reused while any of them
-        // lives.
-        let id = self.leader.id();
-        self.signal(id, Signal::TERM);
-        let _ = timeout(TERM_GRACE, self.leader.wait()).await;
-        self.signal(id, Signal::KILL);
-        let _ = timeout(KILL_GRACE, self.leader.wait()).await;
+        self.signal(Signal::TERM);
+        let _ = timeout(TERM_GRACE, self.command.wait()).await;
+        self.signal(Signal::KILL);
+        let _ = timeout(KILL_GRACE, self.command.wait()).await;
     }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        self.signal(self.leader.id(), Signal::KILL);
+        let still_runs = self.command.id().is_some();
+        if still_runs {
+            self.signal(Signal::KILL);
+        }
         if let Some(watchdog) = &mut self.watchdog {
             let _ = watchdog.start_kill();
         }
     }
+}
+
+fn pid_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
 pub(crate) struct Capture {

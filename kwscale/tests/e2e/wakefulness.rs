@@ -49,20 +49,19 @@ pub(crate) fn stalled_output_holds_up_neither_the_operation_nor_its_signals(case
     assert_eq!(child.wait().unwrap().code(), Some(STOPPED));
 }
 
+/// The hook kills `kwscale` itself, which is the earliest moment for that.
 pub(crate) fn hook_ends_with_a_killed_operation(case: &Case) {
     let lab = case.lab(4, 40, &[]);
     let pid_file = lab.path("hook.pid");
-    // The process that ends a hook starts just after it, so the kill must not come at once.
     lab.rewrite(|text| {
         format!(
-            "{text}\n[hooks]\nleaving = [\"sh\", \"-c\", \"sleep 2; echo $$ >{pid_file}; sleep 600; true\"]\n"
+            "{text}\n[hooks]\nleaving = [\"sh\", \"-c\", \"echo $$ >{pid_file}; kill -KILL $PPID; sleep 600; true\"]\n"
         )
     });
     let running = lab.start(&["apply", &lab.plan(&["scale-in", "4"]), "--yes"]);
 
     let read_pid = || fs::read_to_string(&pid_file).unwrap_or_default().trim().to_owned();
     case.until("the hook runs", 60, || !read_pid().is_empty());
-    running.signal(Signal::KILL);
     running.end(case);
 
     let command_line = format!("/proc/{}/cmdline", read_pid());
