@@ -25,9 +25,7 @@ pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
     create_tables(&lab);
     insert_rows(&lab);
 
-    let ranges_on_node_2 = "SELECT count(*) FROM kwdb_internal.ranges_no_leases \
-        WHERE database_name = 'plant' AND 2 = ANY (replicas)";
-    case.until("node 2 has rows", 60, || count(case, &lab, "n1", ranges_on_node_2) > Some(0));
+    await_series_ranges_on(case, &lab, 2);
 
     lab.change(&["scale-in", "n2"]);
     assert_eq!(lab.status().members(), [1, 3, 4]);
@@ -105,6 +103,13 @@ pub(crate) struct Comparison {
 pub(crate) fn compare_replicas(lab: &TestLab<'_>) -> Comparison {
     let out = lab.kwscale(&["status", "--rows", "--format", "json"]);
     Comparison { exit: out.code.unwrap(), rows: out.json()["rows"].take() }
+}
+
+fn await_series_ranges_on(case: &Case, lab: &TestLab<'_>, node: u32) {
+    let ranges_on_node = format!(
+        "SELECT count(*) FROM kwdb_internal.ranges_no_leases WHERE database_name = 'plant' AND {node} = ANY (replicas)"
+    );
+    case.until("the node has time-series ranges", 60, || count(case, lab, "n1", &ranges_on_node) > Some(0));
 }
 
 /// Once a minute, a real node writes its rows from memory to files.
@@ -199,10 +204,13 @@ pub(crate) fn only_damage_is_called_a_crash(case: &Case) {
     let lab = case.lab(4, speed, &["--ranges", "4"]);
     lab.sql(&["SET CLUSTER SETTING ts.wal.checkpoint_interval = '2s'"]);
     create_tables(&lab);
+
+    // n2 can lose only the rows that it has, and that a checkpoint has dropped from its log. Balancing could cure it.
+    await_series_ranges_on(case, &lab, 2);
+    await_series_ranges_on(case, &lab, 3);
+    lab.sql(&["SET CLUSTER SETTING kv.allocator.ts_consider_rebalance.enabled = false"]);
     insert_rows(&lab);
-    for host in ["n2", "n3"] {
-        await_flush(case, &lab, host);
-    }
+    crate::power_cut::await_flush(case, &lab.inside("nodes/n2/store").display().to_string());
 
     // The rounds that confirm a short replica take at least 12 s on any machine.
     lab.lab_command("kill", &["n2"]);
