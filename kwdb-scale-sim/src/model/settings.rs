@@ -58,6 +58,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
         settings.insert(PACK_COPIES.to_owned(), "false".to_owned());
     }
     if capabilities.has(Feature::Pipes) {
+        settings.insert("ts.cdc.max_active_number".to_owned(), "10".to_owned());
         settings.insert("ts.pipe.heartbeat.interval".to_owned(), "2s".to_owned());
     }
     settings

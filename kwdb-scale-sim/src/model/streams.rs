@@ -66,7 +66,15 @@ impl Cluster {
         if !self.config.capabilities().has(Feature::Pipes) {
             return Err(QueryError::NoSuchTable);
         }
-        Ok(self.pipes.values().cloned().collect())
+
+        // Each pipe has one table, which counts twice while it is being switched on (sql/alter_pipe.go).
+        let needed = self.pipes.values().filter(|row| row.is_enabled).count() as u64 + 1;
+        let limit = self.setting("ts.cdc.max_active_number").and_then(|limit| limit.parse::<u64>().ok());
+        let mut rows = Vec::from_iter(self.pipes.values().cloned());
+        for pipe in rows.iter_mut().filter_map(|row| row.pipe.as_mut()) {
+            pipe.needed_limit = limit.is_some_and(|limit| needed > limit).then_some(needed);
+        }
+        Ok(rows)
     }
 
     pub(super) fn stream_rows(&self) -> Result<Vec<StreamRow>, QueryError> {

@@ -44,6 +44,18 @@ async fn node_that_runs_a_pipe_is_neither_removed_nor_stopped_until_the_job_has_
 }
 
 #[tokio::test(start_paused = true)]
+async fn cure_first_raises_a_limit_that_would_keep_the_pipe_off() {
+    let (world, cluster) = site_with_pipe_on(4, false);
+    for (limit, is_raised) in [("2", false), ("1", true)] {
+        world.cluster().set_setting("ts.cdc.max_active_number", limit).unwrap();
+
+        let finding = refusal_by("streams", cluster.plan_within(Change::remove(["n4"]), PATIENCE).await);
+        let raise = "SET CLUSTER SETTING ts.cdc.max_active_number = 2; ALTER PIPE";
+        assert_eq!(finding.cure.unwrap().contains(raise), is_raised, "{limit}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn pipe_that_catches_up_or_is_off_refuses_nothing() {
     let (world, cluster) = site_with_pipe_on(4, true);
 

@@ -269,8 +269,8 @@ async fn plan_warns_of_false_counts_where_a_copy_keeps_them() {
         let (_world, cluster) = plant(release, 3);
         let plan = cluster.plan(Change::add(["n9"])).await.unwrap();
         assert_eq!(
-            finding(&plan, "ts-release").is_some_and(|it| it.message.contains("65,535")),
-            warns,
+            finding(&plan, "ts-release").map(|it| it.message.contains("65,535")),
+            warns.then_some(true),
             "{release}"
         );
     }

@@ -154,9 +154,8 @@ async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn neither_plan_nor_stall_advises_an_upgrade_on_v3_2_2() {
-    let world = SeriesCluster { release: "V3.2.2", members: 4, tables: 2 }.with_empty_host();
-    assert!(!removal_warns(&world, "ts-release").await);
+async fn stall_advises_no_upgrade_on_v3_2() {
+    let world = SeriesCluster { release: "V3.2.0", members: 4, tables: 2 }.with_empty_host();
 
     let end = end_of_removal_that_stalls_on_time_series_ranges(&world).await;
     assert!(!end.contains("upgrade to V3.2.0"), "{end}");

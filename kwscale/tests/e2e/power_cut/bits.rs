@@ -53,7 +53,7 @@ pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
     let special_float4 = if has_negative_infinity { SPECIAL_FLOATS } else { ["NaN", "NaN", "-0", "0"] };
     site.lab.sql(&Vec::from_iter(insert_rows(special_float4).iter().map(String::as_str)));
     let source = read_cells(&site);
-    assert_has_awkward_rows(&source);
+    assert_has_awkward_rows(&source, has_negative_infinity);
 
     site.await_flush();
     site.lab.lab_command("kill", &["n3"]);
@@ -94,9 +94,9 @@ fn try_negative_infinity(site: &Site<'_>) -> bool {
     inserted.inspect_err(|error| assert!(error.contains("out of range"), "{error}")).is_ok()
 }
 
-fn assert_has_awkward_rows(source: &Cells) {
+fn assert_has_awkward_rows(source: &Cells, has_negative_infinity: bool) {
     let has = |row, column, value: &str| source[&(row, column)].as_deref() == Some(value);
-    if source.contains_key(&(ROW_WITH_NEGATIVE_INFINITY, "f4")) {
+    if has_negative_infinity {
         assert!(has(ROW_WITH_NEGATIVE_INFINITY, "f4", &bits(f64::NEG_INFINITY)));
     }
 
