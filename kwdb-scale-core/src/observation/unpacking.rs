@@ -104,7 +104,10 @@ impl Unpacking {
             let most_growth = most_unpacked * (database.most - database.packed).max(0.0);
             packed += copies * database.packed;
             growth += most_growth.min(2.0 * least_growth);
-            peak += most_copies * database.packed * OVERHEAD + most_growth;
+
+            // KWDB sometimes sends a range twice, and the first copy keeps its file until a compaction.
+            let repeated_copy = UNEVENNESS * database.most;
+            peak += most_copies * database.packed * OVERHEAD + most_growth + repeated_copy;
         }
         Footprint { packed: packed as u64, growth: growth as u64, peak: peak as u64 }
     }
@@ -168,7 +171,7 @@ mod tests {
     }
 
     /// The sizes were measured on a receiver of V3.4.0. The texts had 2 and 4 bytes, and each device of the sparse table
-    /// had used one column.
+    /// had used one column. The last table has peaked at about one range more than its rows take.
     #[test]
     fn peak_is_never_below_a_real_copy_and_a_disk_of_three_times_that_size_is_enough() {
         let table = |columns, fixed_bytes, variable_bytes| TableRow {
@@ -183,6 +186,7 @@ mod tests {
             (table(21, 48, 0), 74),
             (table(3, 8, 284), 45),
             (TableRow { is_sparse: true, ..table(301, 2408, 0) }, 24),
+            (table(101, 808, 0), 1047),
         ] {
             // Each figure includes about 100 kB of padding.
             let real = ROWS * bytes_per_row;

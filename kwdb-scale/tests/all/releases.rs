@@ -170,8 +170,8 @@ async fn plan_states_the_room_of_uncompressed_copies_only_where_receivers_unpack
 
         let plan = cluster.plan(Change::replace(["n3"], ["n9"])).await.unwrap();
         let note = finding(&plan, "ts-copies").map(|note| note.message.as_str());
-        // Its five ranges have 2,000 MiB at 16 bytes a row, and a stored row has twice that.
-        assert_eq!(note.is_some_and(|note| note.contains("host n9 take up to 4.4 GiB")), unpacks, "{note:?}");
+        // Its five ranges have 2,000 MiB at 16 bytes a row, and a stored row has twice that. One may come twice.
+        assert_eq!(note.is_some_and(|note| note.contains("host n9 take up to 5.7 GiB")), unpacks, "{note:?}");
     }
 }
 
