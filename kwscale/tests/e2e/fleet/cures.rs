@@ -1,5 +1,7 @@
 //! Cures that need whole machines, followed until the change succeeds.
 
+use kwdb_scale::core::topology::release::{Capabilities, Feature};
+
 use super::{Fleet, INSTALL, Layout, with_spare_db4};
 use crate::support::{Case, Out, REFUSED};
 
@@ -78,6 +80,10 @@ pub(crate) fn clone_becomes_a_new_member(case: &Case) {
 /// Simulated nodes get their replicas without a connection, so this needs real ones.
 pub(crate) fn unreached_member_gets_its_replicas(case: &Case) {
     let Some(fleet) = with_spare_db4(case) else { return };
+    // Members that call a node back do not let this one join.
+    if Capabilities::of(Some(case.release())).has(Feature::DialBack) {
+        fleet.root("db1", &fleet.client_command("sql -e 'SET CLUSTER SETTING rpc.dialback.enabled = false'"));
+    }
     fleet.edit_unit_of_db4("s/10.77.5.14:26257/10.77.5.14:36257/");
     fleet.append_configuration("[[host]]\nname = \"db4\"\nadvertise_addr = \"10.77.5.14:36257\"");
     fleet.root("db4", "systemctl start kaiwudb");
