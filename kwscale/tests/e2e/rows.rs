@@ -265,6 +265,9 @@ fn damage_n3(case: &Case, lab: &TestLab<'_>) {
     lab.lab_command("kill", &["n3"]);
     tear_files(&lab.inside("nodes/n3/store/tsdb"));
     lab.lab_command("restart", &["n3"]);
+    // The ranges whose lease n3 had answer only once that has expired.
+    case.until("the cluster answers", 120, || lab.kwscale(&["status"]).code == Some(0));
+
     // After an overwrite, KWDB counts the blocks instead of trusting its summaries.
     write_each_device(0);
 }
