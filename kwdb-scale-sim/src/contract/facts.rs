@@ -259,10 +259,19 @@ fn ranges_on_a_store_come_lowest_id_first(answers: &RangeAnswers, store: StoreId
     // The stores that `ask_about_ranges` has named in the query.
     let asked = [store, UNKNOWN_STORE];
     let all = ranges_on(&answers.ranges, store);
-    let lowest_two = all.iter().take(2).cloned().collect();
+
+    // Under a limit, a range that is being copied takes precedence.
+    let mut first_two = all.clone();
+    first_two.sort_by_key(|range| range.learners.is_empty());
+    first_two.truncate(2);
+    first_two.sort_by_key(|range| range.range_id);
 
     assert_eq!(answers.all_on_first_store, Rows::Ranges(all), "the ranges on {asked:?}, lowest id first");
-    assert_eq!(answers.two_on_first_store, Rows::Ranges(lowest_two), "the two lowest of them");
+    assert_eq!(
+        answers.two_on_first_store,
+        Rows::Ranges(first_two),
+        "two of them, with learners or the lowest ids"
+    );
     assert_eq!(
         answers.on_unknown_store,
         Rows::Ranges(Vec::new()),
