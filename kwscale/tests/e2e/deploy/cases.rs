@@ -134,6 +134,7 @@ async fn node_that_shares_its_ip_address_is_not_marked(bench: &Bench) {
 
 /// The script polls in a loop, which a recommission must end.
 async fn mark_ignores_stale_progress_and_does_not_wait_for_the_script(bench: &Bench) {
+    await_gossiped_replicas(bench, D1_NODE).await;
     let stale_progress = bench.standins["d1"].install_dir.join("decommission_progress");
     fs::write(&stale_progress, "0\n").unwrap();
 
@@ -144,6 +145,21 @@ async fn mark_ignores_stale_progress_and_does_not_wait_for_the_script(bench: &Be
 
     bench.deploy.recommission(&bench.via(), &[D1_NODE], DEADLINE).await.unwrap();
     assert_decommission_loop_ends(bench).await;
+}
+
+/// The script's loop ends at once if gossip shows no replica on the node.
+async fn await_gossiped_replicas(bench: &Bench, node: NodeId) {
+    let deadline = Instant::now() + 5 * DEADLINE;
+    loop {
+        let answer = bench.source.fetch(&bench.via().sql_address, &Query::Nodes).await.unwrap();
+        let Rows::Nodes(rows) = answer.rows else { panic!("expected rows of nodes") };
+        if rows.iter().any(|row| row.node_id == node && row.ranges > Some(0)) {
+            return;
+        }
+
+        assert!(Instant::now() < deadline, "{node} has got no replica");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
 }
 
 /// The script's loop is only sent a signal, and a subshell that it has just started ends with its command.
