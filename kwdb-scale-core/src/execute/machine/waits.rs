@@ -76,7 +76,7 @@ fn usual_interval(state: &State) -> SignedDuration {
         _ if state.stage == Stage::Step && state.is_guarding() => poll.min(NEAR_THE_END),
         // Each of these polls inspects the hosts, and a finished comparison may wait for hours.
         Work::Preflight { .. } | Work::Recheck { .. } | Work::Continue { .. }
-            if state.comparisons.hold().is_some() =>
+            if state.comparisons.grace().is_some() =>
         {
             poll.saturating_mul(POLLS_PER_CHECK).max(scan_pause(state))
         }

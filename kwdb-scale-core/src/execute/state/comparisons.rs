@@ -13,7 +13,7 @@ use crate::plan::Step;
 use crate::topology::{NodeClass, NodeId, RangeId};
 use crate::util::time::later;
 
-const SHORTEST_HOLD: SignedDuration = SignedDuration::from_mins(5);
+const SHORTEST_GRACE: SignedDuration = SignedDuration::from_mins(5);
 const MIDWAY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
 /// The point of an operation at which the rows are compared.
@@ -49,7 +49,7 @@ pub(in crate::execute) struct Comparisons {
     next_midway: Option<Timestamp>,
 
     proof: Option<Proof>,
-    hold: Option<Hold>,
+    grace: Option<Grace>,
     /// How often each member has voided its counts since data was last allowed to move.
     falls: BTreeMap<NodeId, u32>,
     /// How often each range was copied again since the last proof.
@@ -70,12 +70,12 @@ struct Proof {
 /// The time for which the other checks may refuse after a comparison. Waiting for as long as it took is never
 /// worse than making it again in another operation.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::execute) struct Hold {
+pub(in crate::execute) struct Grace {
     pub(in crate::execute) length: SignedDuration,
     since: Timestamp,
 }
 
-impl Hold {
+impl Grace {
     pub(in crate::execute) fn lasts_at(&self, at: Timestamp) -> bool {
         at < later(self.since, self.length)
     }
@@ -144,8 +144,8 @@ impl Comparisons {
             // The polls wait meanwhile, so those counts get a limited share of the time.
             Some(Effort::WhileEmptying) => interval = interval.max(took.saturating_mul(9)),
             Some(Effort::WhileBalancing) => interval = interval.max(took.saturating_mul(2)),
-            _ if self.hold.as_ref().is_none_or(|hold| hold.length < took) => {
-                self.hold = Some(Hold { length: took.max(SHORTEST_HOLD), since: at });
+            _ if self.grace.as_ref().is_none_or(|grace| grace.length < took) => {
+                self.grace = Some(Grace { length: took.max(SHORTEST_GRACE), since: at });
             }
             _ => {}
         }
@@ -225,12 +225,12 @@ impl Comparisons {
         }
     }
 
-    pub(in crate::execute) fn hold(&self) -> Option<&Hold> {
-        self.hold.as_ref()
+    pub(in crate::execute) fn grace(&self) -> Option<&Grace> {
+        self.grace.as_ref()
     }
 
-    pub(in crate::execute) fn end_hold(&mut self) {
-        self.hold = None;
+    pub(in crate::execute) fn end_grace(&mut self) {
+        self.grace = None;
     }
 
     pub(in crate::execute) fn note_data_may_move(&mut self) {
@@ -240,7 +240,7 @@ impl Comparisons {
     /// Voids the proof. Returns how often that member has done so.
     pub(in crate::execute) fn note_fall(&mut self, node: NodeId) -> u32 {
         self.proof = None;
-        self.hold = None;
+        self.grace = None;
         increment(&mut self.falls, node)
     }
 

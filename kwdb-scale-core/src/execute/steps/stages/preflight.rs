@@ -165,7 +165,7 @@ fn record_estimate(ctx: &mut Ctx<'_>, plan: &Plan) {
 
 fn admit(ctx: &mut Ctx<'_>, outcome: String) -> Verdict {
     crate::execute::steps::workload::streams::record_gaps(ctx);
-    ctx.state.comparisons.end_hold();
+    ctx.state.comparisons.end_grace();
     ctx.state.clearance.pass_with(ctx.state.unmarked_by_others(ctx.obs));
     Verdict::Done(outcome)
 }

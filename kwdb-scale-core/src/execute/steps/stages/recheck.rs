@@ -62,7 +62,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
         if rows::is_due_before_move(ctx.state, obs) {
             return Verdict::Compare(Occasion::Move);
         }
-        ctx.state.comparisons.end_hold();
+        ctx.state.comparisons.end_grace();
         if precedes_join(ctx.state) {
             return Verdict::Done("no short replica keeps the node from joining".to_owned());
         }

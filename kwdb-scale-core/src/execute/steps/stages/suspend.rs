@@ -195,7 +195,7 @@ pub(in crate::execute) fn decide_continuation(
         if let Some(verdict) = await_passing_checks(ctx, polls) {
             return verdict;
         }
-        ctx.state.comparisons.end_hold();
+        ctx.state.comparisons.end_grace();
         *is_checked = true;
         return Verdict::Again;
     }
@@ -231,7 +231,7 @@ fn await_passing_checks(ctx: &mut Ctx<'_>, polls: &mut u32) -> Option<Verdict> {
     *polls += 1;
     // Wait longer for refusals that may pass by themselves: ranges may still be regaining the replicas that
     // they dropped before the pause.
-    let has_waited_with_proof = ctx.state.comparisons.hold().is_some();
+    let has_waited_with_proof = ctx.state.comparisons.grace().is_some();
     let has_time =
         !has_waited_with_proof && ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
     if *polls < POLLS_TO_STOP || (has_time && assessment.refusals().all(Finding::may_pass)) {

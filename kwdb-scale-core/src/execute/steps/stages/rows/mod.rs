@@ -44,16 +44,16 @@ pub(in crate::execute) fn is_due_after_last_step(state: &State) -> bool {
 /// refuse the change for that member, and the comparison waits for it.
 pub(super) fn compare_if_member_fell(ctx: &Ctx<'_>) -> Option<Verdict> {
     let comparisons = &ctx.state.comparisons;
-    let has_fallen = comparisons.hold().is_some() && !comparisons.find_fallen(ctx.obs).is_empty();
+    let has_fallen = comparisons.grace().is_some() && !comparisons.find_fallen(ctx.obs).is_empty();
     (has_fallen && !ctx.state.ending.is_pausing()).then_some(Verdict::Compare(Occasion::Move))
 }
 
 /// Waits for refusals that may pass, such as a job, because they have come up during a comparison that may have
 /// taken hours. Returns `None` if there was none, or if there is no hope.
 pub(super) fn wait_to_keep_proof(ctx: &mut Ctx<'_>, assessment: &Assessment) -> Option<Verdict> {
-    let hold = ctx.state.comparisons.hold()?;
+    let grace = ctx.state.comparisons.grace()?;
     let first = assessment.refusals().next()?;
-    if !hold.lasts_at(ctx.at) || !assessment.refusals().all(Finding::may_pass) {
+    if !grace.lasts_at(ctx.at) || !assessment.refusals().all(Finding::may_pass) {
         return None;
     }
 
@@ -61,7 +61,7 @@ pub(super) fn wait_to_keep_proof(ctx: &mut Ctx<'_>, assessment: &Assessment) -> 
         "the rows are compared, but the check {} refuses now; waiting for up to {}, so that they need not be \
          compared again",
         first.check,
-        in_words(hold.length)
+        in_words(grace.length)
     ));
     // KWDB may move ranges meanwhile.
     ctx.state.comparisons.outdate_proof();
