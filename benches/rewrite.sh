@@ -7,7 +7,7 @@
 # Needs psql, and a new lab of three real nodes, whose node n3 it makes lose rows:
 #
 #   gaps      1 % of a million rows, in two places.
-#   emptied   all rows of 200 small tables. `rows.sh` can then use the cured lab.
+#   emptied   all rows of 200 small tables, or of $TABLES. `rows.sh` can then use the cured lab.
 set -euo pipefail
 if [ $# != 3 ] || [[ ! $3 =~ ^(gaps|emptied)$ ]]; then
   echo "usage: $0 KWSCALE LAB gaps|emptied" >&2
@@ -117,8 +117,10 @@ gaps() {
 }
 
 emptied() {
-  for table in t{1..200}; do create_table "$table"; done
-  for table in t{1..200}; do write_minutes "$table" 1 1; done
+  local tables
+  tables=$(seq -f t%g "${TABLES:-200}")
+  for table in $tables; do create_table "$table"; done
+  for table in $tables; do write_minutes "$table" 1 1; done
   await has_no_jobs
   await_flush
   while_n3_is_off empty_version_files
@@ -126,7 +128,7 @@ emptied() {
   measure_command
 
   sql -c "SET CLUSTER SETTING $follower_reads = 0.000001"
-  for table in t{1..200}; do check_values "$table" 100 150; done
+  for table in $tables; do check_values "$table" 100 150; done
 }
 
 gateway=$("$kwscale" status --format json | from_json 'found["gateway"]')

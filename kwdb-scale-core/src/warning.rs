@@ -107,6 +107,8 @@ pub enum WarningKind {
     BalancingOff,
     /// A repair could not switch time-series balancing off. If a replica is short, that can spread its loss.
     BalancingNotStopped,
+    /// The data is held still because a replica may be short, but KWDB can still copy some replicas.
+    HoldIncomplete,
 }
 
 /// Prints its stable name in JSON, such as `hook_failed`, which suits the label of a metric.

@@ -186,7 +186,7 @@
 //! # Plug in a transport
 //!
 //! The library reaches the cluster, the hosts and the journals through traits, which it calls
-//! [*ports*](crate::core::ports). Only [`Cluster::rewrite_rows`] also opens an SQL session of its own.
+//! [*ports*](crate::core::ports). Only [`Cluster::cure_rows`] also opens SQL sessions of its own.
 //!
 //! If no host uses SSH, leave out the feature `ssh`, which saves a third of the crates that you compile. To run
 //! commands on hosts in another way, implement
@@ -357,7 +357,9 @@ pub use operation::{
 pub use page::Page;
 pub use progress::{Event, EventFilter, Events, Snapshot};
 pub use review::{Recheck, Review, ReviewRequest};
-pub use rewrite::{Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
+pub use rewrite::{
+    CureOptions, Cured, Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable,
+};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,

@@ -92,10 +92,16 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
             let extras = commands::status::Extras { deploy: *deploy, rows: *rows, window };
             commands::status::status(ui, global, extras, journal.as_deref()).await
         }
-        Command::RewriteRows { yes, trust, cut, from, to } => {
+        Command::RewriteRows { wait, accept, yes, trust, cut, from, to } => {
             let window = commands::rows::window(*from, *to)?;
-            let request =
-                commands::rewrite::Request { window, trusted: cli::names_in(trust), cut: *cut, yes: *yes };
+            let request = commands::rewrite::Request {
+                window,
+                wait: wait.unsigned_abs(),
+                trusted: cli::names_in(trust),
+                cut: *cut,
+                accepts_lost_deletes: accept.is_some(),
+                yes: *yes,
+            };
             commands::rewrite::rewrite_rows(ui, global, request).await
         }
         Command::Observe { output } => commands::observe::observe(ui, global, output.as_deref()).await,

@@ -13,6 +13,8 @@
 mod counts;
 mod crash;
 mod effort;
+pub mod hold;
+pub mod recopy;
 pub mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,6 +31,7 @@ pub(crate) use self::rewrite::{NoRewrite, may_cache_ranges, rule_that_keeps_dupl
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;
+use crate::topology::release::Feature;
 use crate::topology::{NodeId, RangeId, format_node_ids};
 use crate::warning::{Warning, WarningKind};
 
@@ -345,6 +348,11 @@ pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> V
 /// Returns the time-series ranges, except those of dropped databases.
 pub fn series_ranges(obs: &Observation) -> impl Iterator<Item = &RangeRow> {
     obs.ranges.known().into_iter().flatten().filter(|range| range.is_series() && !range.is_dropped_series())
+}
+
+/// Returns `true` if some time-series range has replicas whose rows can be compared.
+pub fn can_compare(obs: &Observation) -> bool {
+    obs.capabilities().has(Feature::RowCounts) && series_ranges(obs).any(|range| range.replicas.len() > 1)
 }
 
 /// Returns the nodes whose replica of a range can be counted. A learner would count 0 until its copy ends.

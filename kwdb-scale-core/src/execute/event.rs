@@ -58,6 +58,8 @@ pub(super) struct Look {
     pub hosts: Vec<HostName>,
     /// Nodes whose process is checked.
     pub processes: Vec<StopNode>,
+    /// The ended processes whose hosts are asked whether they were told to stop, by node, RPC address and start.
+    pub shutdowns: Vec<(NodeId, Address, Timestamp)>,
     /// RPC addresses of nodes that are asked whether they are ready.
     pub ready: Vec<Address>,
     /// Certificates to inspect.
@@ -149,6 +151,8 @@ pub(super) struct Looked {
     pub hosts: BTreeMap<HostName, Fact<HostFacts>>,
     /// Processes by node.
     pub processes: BTreeMap<NodeId, ProcessState>,
+    /// `true` for each node whose host shows that its process was told to stop.
+    pub shutdowns: BTreeMap<NodeId, bool>,
     /// Readiness that each node reports, by RPC address. `None` if the port cannot ask.
     pub ready: BTreeMap<Address, Fact<Option<Readiness>>>,
     /// Certificates by host.

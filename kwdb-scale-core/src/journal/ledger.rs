@@ -93,6 +93,8 @@ pub struct Ledger {
     pub notes: Vec<String>,
     /// The streams whose targets may lack rows.
     pub stream_gaps: Vec<StreamGap>,
+    /// The streams that were enabled at any time of the operation.
+    pub(super) enabled_streams: BTreeSet<String>,
     /// Start of the current suspension. It stays set if a suspended operation is undone.
     pub suspended: Option<Timestamp>,
     /// `true` if the operation has had more than one run.
@@ -136,7 +138,15 @@ pub struct Ledger {
     pub(crate) retreats: Retreats,
     /// The latest warning about each node that a comparison has found short.
     pub(super) short_replicas: Vec<Warning>,
+    /// The warning about copies that have arrived short since the last proof.
+    pub(super) short_copies: Option<Warning>,
     pub(crate) counts: GoodCounts,
+    /// The start of the last known process of each node.
+    pub(crate) starts: BTreeMap<NodeId, Timestamp>,
+    /// The reason why the data is held still.
+    pub(super) hold: Option<String>,
+    /// The current run ends as soon as the data is still.
+    pub(super) only_holds: bool,
     /// The members that a count has crashed. Nothing is counted until a person allows it.
     pub crashes: Vec<Crash>,
     pub(super) row_proof: RowProof,
@@ -183,6 +193,7 @@ impl Ledger {
             ended: None,
             notes: Vec::new(),
             stream_gaps: Vec::new(),
+            enabled_streams: BTreeSet::new(),
             installed: BTreeMap::new(),
             suspended: None,
             was_resumed: false,
@@ -203,7 +214,11 @@ impl Ledger {
             has_unanswered_recommission: false,
             retreats: Retreats::default(),
             short_replicas: Vec::new(),
+            short_copies: None,
             counts: GoodCounts::default(),
+            starts: BTreeMap::new(),
+            hold: None,
+            only_holds: false,
             crashes: Vec::new(),
             row_proof: RowProof::Open,
             is_balancing_held: false,
@@ -254,10 +269,19 @@ impl Ledger {
                     Purpose::Undo => Record::CancelAsked { how: Cancel::Undo },
                     Purpose::Suspend => Record::SuspensionDue,
                     Purpose::GiveWay => Record::GaveWay,
+                    Purpose::Hold => Record::DataHeld { why: "a cure of the rows has begun".to_owned() },
                 };
                 self.apply(&request)?;
+                self.only_holds = *purpose == Purpose::Hold;
             }
             Record::RowsShort { warning } => self.note_short_replica(warning),
+            Record::CopiesShort { warning } => {
+                self.short_copies = Some(warning.clone());
+                self.hold_balancing();
+            }
+            Record::Started { starts } => self.starts.extend(starts),
+            Record::DataHeld { why } => self.hold_data(why),
+            Record::HoldEnded => self.hold = None,
             Record::SettingFound { name, stored } => self.found = Some((name.clone(), stored.clone())),
             Record::SuspensionDue => self.suspension_due = true,
             Record::RowsEqual { batch } => self.counts.add(batch),
@@ -266,7 +290,7 @@ impl Ledger {
                 self.emptied_alive.insert(*node, *started_at);
             }
             Record::CountsSkipped => self.row_proof = RowProof::Skipped,
-            Record::BalancingHeld => self.is_balancing_held = true,
+            Record::BalancingHeld => self.hold_balancing(),
             Record::DataSafe => self.is_data_safe = true,
             Record::RowsProven { is_complete } => self.note_rows_proven(*is_complete),
             Record::RowsUnproven { why } => self.note_rows_unproven(why),
@@ -301,7 +325,11 @@ impl Ledger {
                 self.cancel = Some(Cancel::Undo);
                 self.yielded_to.extend(to);
             }
-            Record::Streams { gaps } => self.stream_gaps.clone_from(gaps),
+            Record::Streams { gaps } => {
+                let enabled = gaps.iter().filter(|gap| gap.is_enabled && !gap.is_pipe);
+                self.enabled_streams.extend(enabled.map(|gap| gap.name.clone()));
+                self.stream_gaps.clone_from(gaps);
+            }
             Record::Accepted { checks } => self.accept(checks),
             Record::StreamsIgnored => self.accept(&[STREAMS_RISK.to_owned()].into()),
             Record::Suspending { since } => {
@@ -535,6 +563,10 @@ impl Ledger {
         let goal = &self.plan.request.operation;
         self.accepted.extend(checks.iter().filter(|check| goal.has_risk(check)).cloned());
 
+        if self.ignores_short_replicas() {
+            self.end_holds();
+        }
+
         // A person allows the next count of the members that have crashed so far, and of no later one.
         if checks.contains(CRASH_CHECK) {
             self.crashes.clear();
@@ -550,6 +582,11 @@ impl Ledger {
         }
         self.ended = None;
         self.was_resumed = true;
+        self.only_holds = false;
+        // A cure holds even an operation that has accepted the risk.
+        if self.ignores_short_replicas() {
+            self.end_holds();
+        }
 
         // A resume clears only a request to stop. An undo must be completed, because the steps cannot
         // continue from a half-undone state.
@@ -624,9 +661,10 @@ impl Ledger {
             self.begun.retain(|begun| *begun != act);
         }
 
-        // Outside a pause, a recommission counts as the guard's. The guard sends it to several members and
+        // Outside a pause and a hold, a recommission counts as the guard's. The guard sends it to several members and
         // records only the first answer, so the other requests may still arrive.
-        let is_by_guard = matches!(act, Act::Recommission { .. }) && self.suspended.is_none();
+        let is_by_guard =
+            matches!(act, Act::Recommission { .. }) && self.suspended.is_none() && self.hold.is_none();
         let may_arrive_late = matches!(result, ActResult::Failed { kind, .. } if kind.may_arrive_late());
         if is_by_guard || may_arrive_late {
             self.note_unanswered(&act);
@@ -683,7 +721,8 @@ impl Ledger {
 
         // Note a setting that only the pause changes. Its saved value is dropped when the pause ends.
         let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name);
-        if self.suspended.is_some() && !is_planned {
+        let is_held = name == TS_REBALANCE && self.is_balancing_held;
+        if self.suspended.is_some() && !is_planned && !is_held {
             self.switched_off.insert(name.to_owned());
         }
 
@@ -743,12 +782,12 @@ impl Ledger {
                 self.confirmed_marks.retain(|node| !nodes.contains(node));
                 self.cleared_marks.retain(|node| !nodes.contains(node));
 
-                // Except in an undo, the nodes will be marked again later. Outside a pause, it is the guard
-                // that recommissions them. `retreats` counts how often, without retries.
+                // Except in an undo, the nodes will be marked again later. Outside a pause, the guard or a hold
+                // recommissions them. `retreats` counts how often, without retries.
                 if self.cancel != Some(Cancel::Undo) {
-                    let is_by_guard = self.suspended.is_none();
+                    let is_by_itself = self.suspended.is_none() && !self.only_holds;
                     let is_first_attempt = self.withdrawn.is_empty();
-                    if is_by_guard && is_first_attempt {
+                    if is_by_itself && is_first_attempt {
                         self.retreats.add();
                     }
                     self.withdrawn.extend(nodes);

@@ -208,6 +208,8 @@ pub enum Purpose {
     Suspend,
     /// Undo it so that dead nodes can be removed. Marked nodes that are down stay marked.
     GiveWay,
+    /// Hold its data still for a cure of the rows, and stop. An undo or a pause that was accepted is completed instead.
+    Hold,
 }
 
 /// The reason why an operation stopped before it was complete.
@@ -246,7 +248,7 @@ pub enum StopReason {
     Shutdown,
     /// A port panicked.
     Panicked,
-    /// A time-series replica lacks rows, and the operation cannot cure that. Resume it after a rewrite.
+    /// A time-series replica lacks rows, or may lack them, and the operation cannot cure that. Resume it after a rewrite.
     ShortReplica,
     /// A member went down while its rows were counted. No run counts again until a resume accepts `count-crashed`.
     CountCrashed,
@@ -457,6 +459,24 @@ pub enum Record {
         /// The warning, which replaces any earlier one about that node.
         warning: Warning,
     },
+    /// A comparison has found copies that have arrived short. Only [`RowsProven`](Self::RowsProven) shows that they are
+    /// cured.
+    CopiesShort {
+        /// The warning, which replaces any earlier one.
+        warning: Warning,
+    },
+    /// These nodes run processes of which the journal did not know.
+    Started {
+        /// The start of each process.
+        starts: BTreeMap<NodeId, Timestamp>,
+    },
+    /// A replica may be short, so no data moves until [`RowsProven`](Self::RowsProven) or [`HoldEnded`](Self::HoldEnded).
+    DataHeld {
+        /// The reason, on one line.
+        why: String,
+    },
+    /// No replica is short, or only those of the node that leaves. Balancing stays off until [`RowsProven`](Self::RowsProven).
+    HoldEnded,
     /// A member went down while its rows were counted.
     CountCrashed {
         /// The member, and what the cluster can do without it.

@@ -1,7 +1,7 @@
 //! Reads from a journal whether the rows are proven, and whether balancing waits for that.
 //!
 //! Balancing can copy a short time-series replica, and then drop a complete one. So a repair, and an operation that
-//! has found a short replica, *hold* it: no undo and no end switches it on, and the next operation inherits it.
+//! doubts a replica, *hold* it: no undo and no end switches it on, and the next operation inherits it.
 
 use super::{End, Ledger, SavedSetting};
 use crate::policy::TS_REBALANCE;
@@ -60,9 +60,57 @@ impl Ledger {
         self.is_balancing_held
     }
 
+    /// Returns the reason why the operation holds its data still, if it does: no node is emptied or stopped, and
+    /// time-series balancing is off, until the rows are proven.
+    pub fn why_data_is_held(&self) -> Option<&str> {
+        self.hold.as_deref()
+    }
+
+    pub(crate) fn is_data_held(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    /// Returns `true` if its last run was begun only to [hold](super::Purpose::Hold) the data.
+    pub fn only_holds(&self) -> bool {
+        self.only_holds
+    }
+
+    pub(super) fn hold_balancing(&mut self) {
+        if self.ignores_short_replicas() {
+            return;
+        }
+        self.is_balancing_held = true;
+
+        // If a pause has switched balancing off, its end must not switch it on.
+        self.switched_off.remove(TS_REBALANCE);
+    }
+
+    pub(super) fn hold_data(&mut self, why: &str) {
+        self.hold.get_or_insert_with(|| why.to_owned());
+        self.hold_balancing();
+        if self.are_rows_proven() {
+            self.row_proof = RowProof::Open;
+        }
+    }
+
+    pub(super) fn end_holds(&mut self) {
+        self.hold = None;
+        self.is_balancing_held = false;
+
+        // A pause still needs balancing off, and restores it at its own end.
+        if self.suspended.is_some() && self.holds_balancing_for_rows() {
+            self.switched_off.insert(TS_REBALANCE.to_owned());
+        }
+    }
+
     pub(super) fn note_rows_proven(&mut self, is_complete: bool) {
         self.row_proof = RowProof::Proven { is_complete };
-        self.is_balancing_held = false;
+        self.short_copies = None;
+        // A person has cured them, and the hold has kept them from being copied.
+        if self.only_holds {
+            self.short_replicas.clear();
+        }
+        self.end_holds();
 
         // The setting needs no write if someone else has switched it on.
         if self.holds_balancing_for_rows() {
@@ -72,10 +120,8 @@ impl Ledger {
 
     pub(super) fn note_rows_unproven(&mut self, why: &str) {
         self.row_proof = RowProof::GivenUp { why: why.to_owned() };
-        self.is_balancing_held = true;
-
-        // If a pause has switched balancing off, its end must not switch it on.
-        self.switched_off.remove(TS_REBALANCE);
+        self.hold = None;
+        self.hold_balancing();
     }
 
     pub(crate) fn unproven_rows_warning(&self) -> Option<Warning> {

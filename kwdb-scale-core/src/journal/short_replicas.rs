@@ -27,24 +27,44 @@ impl Ledger {
         records
     }
 
+    /// Returns the record for copies that have arrived `short`, and that the operation tries to cure.
+    pub(crate) fn short_copies_record(&self, short: &[ShortReplica]) -> Record {
+        let text = format!(
+            "copies have arrived short, and are not proven to be cured: {}; kwscale rewrite-rows compares them again",
+            describe_loss(short)
+        );
+        Record::CopiesShort { warning: Warning::new(WarningKind::ShortReplica, text) }
+    }
+
     /// Returns `true` if the only node with such replicas is the one that leaves. They are then replaced by
     /// complete copies, unless a new node can copy them first.
     pub(crate) fn is_cure_of<'a>(&self, short: impl IntoIterator<Item = &'a ShortReplica>) -> bool {
-        let mut short = short.into_iter();
-        short.all(|replica| self.plan.change.remove == [replica.node]) && self.are_joins_safe()
+        let leaving = match self.plan.steps.get(self.cursor) {
+            Some(Step::AwaitEmpty { nodes }) => nodes,
+            _ if self.are_joins_safe() => &self.plan.change.remove,
+            _ => return false,
+        };
+        short.into_iter().all(|replica| *leaving == [replica.node])
     }
 
     pub(super) fn note_short_replica(&mut self, warning: &Warning) {
         self.short_replicas.retain(|earlier| earlier.node != warning.node);
         self.short_replicas.push(warning.clone());
-        self.is_balancing_held |= !self.ignores_short_replicas();
+        self.short_copies = None;
+        self.hold_balancing();
+    }
+
+    pub(crate) fn short_replica_warnings(&self) -> Vec<Warning> {
+        let mut warnings = self.warnings_of_lost_rows();
+        warnings.extend(self.short_copies.clone());
+        warnings
     }
 
     /// Returns a warning for each node whose replicas were found to lack rows. If the journal has none,
     /// returns that of the plan, if any.
     ///
     /// No later comparison clears one: the counts also agree once every replica is a copy of the short one.
-    pub(crate) fn short_replica_warnings(&self) -> Vec<Warning> {
+    fn warnings_of_lost_rows(&self) -> Vec<Warning> {
         if self.short_replicas.is_empty() {
             return Vec::from_iter(self.planned_short_replica_warning());
         }

@@ -5,8 +5,9 @@ use std::fmt;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::{End, Ledger};
 use crate::assess::streams::restart_pipe;
-use crate::rows::stream_name;
+use crate::rows::{StreamRow, stream_name};
 
 /// A stream or a pipe whose target may lack rows after an operation. `Display` also says what to do.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -25,6 +26,25 @@ pub struct StreamGap {
     /// The time from which to fill its target, by the server's clock. `None` means the creation of the
     /// stream.
     pub since: Option<Timestamp>,
+}
+
+impl Ledger {
+    /// Returns the streams beside which a repair has run, and that capture nothing until a person restarts them.
+    pub fn ended_streams(&self) -> Vec<&StreamGap> {
+        let is_repaired = self.plan.request.operation.is_repair() && matches!(self.ended, Some(End::Done(_)));
+        let has_ended =
+            |gap: &&StreamGap| is_repaired && !gap.is_pipe && self.enabled_streams.contains(&gap.name);
+        self.stream_gaps.iter().filter(has_ended).collect()
+    }
+}
+
+impl StreamGap {
+    /// Returns `true` if the stream was dropped, or was switched on after its operation had `ended`.
+    pub fn is_over(&self, streams: &[StreamRow], ended: Timestamp) -> bool {
+        let Some(stream) = streams.iter().find(|stream| stream.name == self.name) else { return true };
+        let was_switched_off = !self.is_enabled || stream.start_time.is_some_and(|start| start > ended);
+        stream.is_enabled && was_switched_off
+    }
 }
 
 impl fmt::Display for StreamGap {

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 pub use check::{Rule, Violation, check, rules};
 pub use diff::diff;
 pub use fingerprint::{Drift, Fingerprint, NodePrint, ZonePrint};
-pub use planner::{gateways, plan_assessed, plan_with};
+pub use planner::{gateways, plan_assessed, plan_nothing, plan_with};
 pub use refusal::Refusal;
 pub use start::Start;
 

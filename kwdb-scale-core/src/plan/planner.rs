@@ -83,6 +83,17 @@ pub fn plan_assessed(
     Ok(plan)
 }
 
+/// Makes a plan without steps, which only names the cluster in a journal. No check can refuse it.
+///
+/// # Errors
+/// Names a fact of the cluster that is unknown.
+pub fn plan_nothing(observation: &Observation, request: &Request, policy: &Policy) -> Result<Plan, String> {
+    let mut plan =
+        build_plan(observation, request, policy, Membership::new(Vec::new(), Vec::new()), &[], None)?;
+    plan.id = plan.content_id().map_err(|error| error.to_string())?;
+    Ok(plan)
+}
+
 fn unknown_fact_finding(what: &str) -> Finding {
     Finding::new("plan-facts", Severity::Refuse, format!("a fact that the plan needs is unknown: {what}"))
         .cure("try again when that can be read")

@@ -12,7 +12,8 @@ impl Plan {
         self.has_counted_rows() && !self.findings.iter().any(|finding| finding.check == ALL_COMPARED_CHECK)
     }
 
-    pub(crate) fn has_counted_rows(&self) -> bool {
+    /// Returns `true` if the plan has compared the rows of any time-series replicas.
+    pub fn has_counted_rows(&self) -> bool {
         self.findings.iter().any(|finding| finding.check == EXTENT_CHECK)
     }
 

@@ -20,6 +20,10 @@ impl Plan {
         Capabilities::of(self.releases_of_members().flatten().min())
     }
 
+    pub(crate) fn is_default(&self, setting: &str, value: &str) -> bool {
+        self.releases_of_members().any(|release| crate::policy::is_default(setting, value, release))
+    }
+
     /// Returns `true` if every member is known to move time-series ranges reliably. A new node must have a
     /// member's release.
     pub(crate) fn has_reliable_series_moves(&self) -> bool {

@@ -708,6 +708,9 @@ pub struct StreamRow {
     pub is_enabled: bool,
     /// When it last stopped, if it ever did.
     pub end_time: Option<Timestamp>,
+    /// When it last started, in whole seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_time: Option<Timestamp>,
     /// Set if it is a pipe, which pushes rows to a sink outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pipe: Option<Pipe>,
@@ -729,7 +732,7 @@ pub struct Pipe {
 impl StreamRow {
     /// Creates a row.
     pub fn new(name: impl Into<String>, is_enabled: bool, end_time: Option<Timestamp>) -> Self {
-        Self { name: name.into(), is_enabled, end_time, pipe: None }
+        Self { name: name.into(), is_enabled, end_time, start_time: None, pipe: None }
     }
 
     /// Creates the row of a pipe.

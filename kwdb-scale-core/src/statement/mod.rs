@@ -256,7 +256,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         ],
         Query::Settings(_) | Query::StoredSettings(_) => &["server_time", "present", "variable", "value"],
         Query::StartFlags => &["server_time", "present", "node_id", "args"],
-        Query::Streams => &["server_time", "present", "name", "status", "end_time"],
+        Query::Streams => &["server_time", "present", "name", "status", "end_time", "start_time"],
         Query::Pipes => {
             &["server_time", "present", "name", "status", "job_id", "ignore_history", "needed_limit"]
         }
@@ -409,7 +409,7 @@ const SELECT_START_FLAGS: &str = "\
     FROM kwdb_internal.kv_node_status";
 
 const SELECT_STREAMS: &str = "\
-    SELECT true AS present, name, status, end_time \
+    SELECT true AS present, name, status, end_time, start_time \
     FROM kwdb_internal.kwdb_streams";
 
 /// `kwdb_internal.kwdb_pipes` does not name the job.

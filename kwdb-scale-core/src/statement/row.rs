@@ -442,7 +442,8 @@ fn start_arguments(row: &StartFlagsRow) -> Option<Vec<String>> {
 
 pub(super) fn parse_stream(cells: &Cells<'_>) -> Result<StreamRow, StatementError> {
     let is_enabled = cells.text("status") != Some("Disable");
-    Ok(StreamRow::new(cells.required("name")?, is_enabled, cells.timestamp("end_time")?))
+    let row = StreamRow::new(cells.required("name")?, is_enabled, cells.timestamp("end_time")?);
+    Ok(StreamRow { start_time: cells.timestamp("start_time")?, ..row })
 }
 
 pub(super) fn parse_pipe(cells: &Cells<'_>) -> Result<StreamRow, StatementError> {
@@ -459,7 +460,7 @@ pub(super) fn stream_cells(row: &StreamRow) -> Vec<Option<String>> {
     let status = if row.is_enabled { "Enable" } else { "Disable" };
     let mut cells = vec![Some(row.name.clone()), Some(status.to_owned())];
     match row.pipe {
-        None => cells.push(row.end_time.map(cell::format_timestamp)),
+        None => cells.extend([row.end_time, row.start_time].map(|time| time.map(cell::format_timestamp))),
         Some(pipe) => {
             cells.push(pipe.job_id.map(|id| id.to_string()));
             cells.push(Some(if pipe.catches_up { "off" } else { "on" }.to_owned()));

@@ -45,6 +45,8 @@ pub enum Feature {
     GrowingCopyTimeout,
     /// Pipes, and `system.kwdb_pipes`.
     Pipes,
+    /// The hidden columns `_op`, `_osn` and `_event`, which show the deletions of a replica, and the time of each write.
+    WriteHistory,
     /// The flag `--mysql-addr`.
     MysqlAddr,
     /// The cluster version sorts below that of earlier releases, so neither takes the other's stores or nodes
@@ -67,7 +69,9 @@ impl Feature {
             Self::AnyReplicaReads | Self::BlockSizes | Self::PatientInstaller => Version::new(3, 1, 0),
             Self::AsyncConsensus => Version::new(3, 2, 0),
             Self::SparseTables | Self::CountingQueues | Self::GrowingCopyTimeout => Version::new(3, 2, 2),
-            Self::Pipes | Self::MysqlAddr | Self::RenumberedStores => Version::new(3, 3, 0),
+            Self::Pipes | Self::WriteHistory | Self::MysqlAddr | Self::RenumberedStores => {
+                Version::new(3, 3, 0)
+            }
             Self::DialBack => Version::new(3, 4, 0),
         }
     }

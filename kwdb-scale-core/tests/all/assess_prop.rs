@@ -267,6 +267,7 @@ const NOT_COVERED: &[&str] = &[
     "count-failed",
     "nodes-at-once",
     "random-replicas",
+    "uncounted-copies",
     "ts-duplicates",
     "locality-majority",
     "locality-machine",

@@ -32,6 +32,10 @@ enum Kind {
     Digests,
     /// The missing rows with NaN, of which the model has none.
     SpecialRows,
+    /// No client of the model deletes a row.
+    Deletions,
+    /// Its clients have always just written the rows, so that no replica is younger.
+    WriteTimes,
     Insert,
 }
 
@@ -47,6 +51,11 @@ impl RewriteStatement {
             ("INSERT INTO ", Kind::Insert),
         ];
         let (_, kind) = forms.into_iter().find(|(start, _)| sql.starts_with(start))?;
+        let kind = match kind {
+            Kind::Devices if sql.contains("_event") => Kind::Deletions,
+            Kind::SpecialRows if sql.contains("_osn") => Kind::WriteTimes,
+            kind => kind,
+        };
 
         let (database, rest) = split_at_closing_quote(sql.split_once(" FROM \"")?.1)?;
         let (table, _) = split_at_closing_quote(rest.strip_prefix(".public.\"")?)?;
@@ -156,7 +165,11 @@ impl Cluster {
                     |read: &Read| row(&[&read.node.0, &read.device, &time, &ALL_ROWS, &time, &time, &0, &0]);
                 reads.iter().map(digest).collect()
             }
-            Kind::Counts | Kind::SpecialRows | Kind::Insert => Vec::new(),
+            Kind::WriteTimes => {
+                let written = self.now().as_nanosecond();
+                reads.iter().map(|read| row(&[&read.device, &time, &ALL_ROWS, &written, &written])).collect()
+            }
+            Kind::Counts | Kind::SpecialRows | Kind::Deletions | Kind::Insert => Vec::new(),
         })
     }
 

@@ -18,7 +18,9 @@ impl Cluster {
 
         let is_stopping = was_enabled == Some(true);
         let end_time = is_stopping.then(|| self.now());
-        self.streams.insert(name.to_owned(), StreamRow::new(name, is_enabled, end_time));
+        let mut stream = StreamRow::new(name, is_enabled, end_time);
+        stream.start_time = is_enabled.then(|| self.now());
+        self.streams.insert(name.to_owned(), stream);
     }
 
     /// Switches a pipe off, and on again through `node`, which then runs its job. Creates it if it does not exist.

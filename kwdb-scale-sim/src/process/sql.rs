@@ -290,7 +290,7 @@ impl NodeServer {
                 let columns = vec!["?column?".to_owned(); rows.first().map_or(1, Vec::len)];
                 Ok(Reply::Rows { columns, rows })
             }
-            Statement::TimeOfSetting => Ok(Reply::Done("SELECT 0")),
+            Statement::UnkeptTimes => Ok(Reply::Done("SELECT 0")),
             Statement::Split { database, table, points } => {
                 let was_split = cluster.split(&database, &table, points);
                 if !was_split {

@@ -41,8 +41,8 @@ pub(super) enum Statement {
         table: String,
     },
     Rewrite(RewriteStatement),
-    /// The query for the time at which balancing was switched off, which the model does not keep.
-    TimeOfSetting,
+    /// A query for times that the model does not keep: when balancing was switched off, or when replicas have arrived.
+    UnkeptTimes,
     /// `SPLIT AT`, with the number of split points.
     Split {
         database: String,
@@ -95,7 +95,7 @@ impl Statement {
             ["select", "sha256", "(", "descriptor", ")", ..] => {
                 Some(Self::Constant("sha256", Value::Text("0")))
             }
-            ["select", "\"lastupdated\"", ..] => Some(Self::TimeOfSetting),
+            ["select", "\"lastupdated\"" | "info", ..] => Some(Self::UnkeptTimes),
             ["select", ..] => is_health_query(&lower).then_some(Self::Health),
             ["show", "cluster", "setting", rest @ ..] => Some(Self::ShowClusterSetting(rest.concat())),
             ["show", name] => Some(Self::Show((*name).to_owned())),

@@ -1,13 +1,13 @@
 //! The only way by which rows are written. It is no port, so a user's `FactSource` never gets a write.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::comparison::rewrite::{Source, Table, Window};
 use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::ports::PortError;
-use kwdb_scale_core::topology::{Address, ClusterId};
+use kwdb_scale_core::topology::{Address, ClusterId, RangeId};
 use kwdb_scale_sql::RewriteSession;
 
 use super::Access;
@@ -35,6 +35,11 @@ pub(crate) enum Read<'a> {
     Devices(&'a Table),
     Digests(&'a Table, &'a Part, Option<SignedDuration>),
     SpecialRows(&'a Table, &'a Part, &'a Source),
+    WritesByHour(&'a Table, &'a Range<Timestamp>),
+    Deletions(&'a Table, Timestamp),
+    WriteTimes(&'a Table, &'a Part, Timestamp, Option<SignedDuration>),
+    /// Each node that has got a replica of these ranges, and when it last did.
+    Arrivals(&'a [RangeId]),
 }
 
 #[derive(Clone, Copy)]
@@ -42,6 +47,8 @@ pub(crate) enum Write<'a> {
     MissingRows(&'a Table, &'a Part, &'a Source),
     /// An insert whose values the server has composed.
     SpecialRows(&'a str),
+    /// Overwrites the newest rows, so that KWDB counts them anew.
+    Recount(&'a Table),
 }
 
 #[async_trait]
@@ -98,6 +105,14 @@ impl Read<'_> {
             Self::Devices(table) => table.select_devices(),
             Self::Digests(table, part, length) => part.of(table).digest_by_period(length),
             Self::SpecialRows(table, part, source) => part.of(table).select_special_rows(source)?,
+            Self::WritesByHour(table, written) => table.count_writes_by_hour(written),
+            Self::Deletions(table, since) => table.select_deletions(since),
+            Self::WriteTimes(table, part, since, length) => part.of(table).select_write_times(since, length),
+            Self::Arrivals(ranges) => format!(
+                "SELECT info::JSONB->'AddReplica'->>'node_id', max(timestamp)::TIMESTAMPTZ FROM system.rangelog \
+                 WHERE \"eventType\" = 'add' AND \"rangeID\" IN ({}) GROUP BY 1",
+                Vec::from_iter(ranges.iter().map(|range| range.0.to_string())).join(", ")
+            ),
         })
     }
 }
@@ -112,6 +127,10 @@ impl Session for RewriteSession {
     async fn write(&mut self, write: Write<'_>) -> Result<u64, PortError> {
         match write {
             Write::MissingRows(table, part, source) => match part.of(table).insert_missing_rows(source) {
+                Some(sql) => Self::write(self, &sql).await,
+                None => Ok(0),
+            },
+            Write::Recount(table) => match table.overwrite_newest_rows() {
                 Some(sql) => Self::write(self, &sql).await,
                 None => Ok(0),
             },

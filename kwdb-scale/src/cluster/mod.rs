@@ -28,7 +28,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Inventory, Request};
-use kwdb_scale_core::topology::{ClusterId, HostName};
+use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass};
 
 use crate::access::{Access, expected, no_journal};
 use crate::cluster::admission::Admission;
@@ -73,7 +73,7 @@ pub(crate) struct Extras {
 /// | follow the progress of an operation | [`Operation::events`](crate::Operation::events) for your own, and [`follow`](Self::follow) or [`progress`](Self::progress) for any |
 /// | see the nodes, their disks and the health of ranges | [`status`](Self::status) |
 /// | find out which nodes to start while the cluster does not answer | [`outage`](Self::outage) |
-/// | find and restore missing rows after a power cut | [`compare_rows`](Self::compare_rows), then [`rewrite_rows`](Self::rewrite_rows) |
+/// | find and restore missing rows after a power cut | [`cure_rows`](Self::cure_rows) |
 /// | list past operations | [`history`](Self::history) |
 /// | ask before you reboot or wipe a machine | [`ok_to_stop`](Self::ok_to_stop), [`safe_to_wipe`](Self::safe_to_wipe) |
 /// | leave all changes to a loop | [`Controller`](crate::controller::Controller) |
@@ -83,12 +83,12 @@ pub(crate) struct Extras {
 pub struct Cluster(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
-    pub(crate) access: Access,
+    pub(crate) access: Arc<Access>,
     pub(crate) journals: Arc<dyn Journals>,
-    pub(crate) ownership: Ownership,
+    pub(crate) ownership: Arc<Ownership>,
     pub(crate) extras: Extras,
-    pub(crate) last: LastStarted,
-    pub(crate) admission: Admission,
+    pub(crate) last: Arc<LastStarted>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) doubted: DoubtedRanges,
     pub(crate) finished: Finished,
 }
@@ -110,15 +110,37 @@ impl Cluster {
         extras: Extras,
     ) -> Self {
         Self(Arc::new(Inner {
-            access,
+            access: Arc::new(access),
             journals,
-            ownership,
+            ownership: Arc::new(ownership),
             extras,
-            last: LastStarted::default(),
-            admission: Admission::default(),
+            last: Arc::default(),
+            admission: Arc::default(),
             doubted: DoubtedRanges::default(),
             finished: Finished::default(),
         }))
+    }
+
+    /// Returns a handle that has only the journals and the lock of this machine, and that closes with this one.
+    pub(crate) fn without_store(&self) -> Self {
+        let Inner { access, ownership, extras, last, admission, .. } = &*self.0;
+        let Some(store) = &extras.store else { return self.clone() };
+        Self(Arc::new(Inner {
+            access: access.clone(),
+            journals: store.local.clone(),
+            ownership: ownership.clone(),
+            extras: Extras { store: None, ..extras.clone() },
+            last: last.clone(),
+            admission: admission.clone(),
+            doubted: DoubtedRanges::default(),
+            finished: Finished::default(),
+        }))
+    }
+
+    pub(crate) fn gateways_of(&self, observation: &Observation) -> Vec<Gateway> {
+        let inventory = self.inventory();
+        let members = observation.of_class(NodeClass::Member);
+        members.filter_map(|node| observation.gateway_of(node, &inventory)).collect()
     }
 
     /// Returns the configured hosts, in the form that planning uses.

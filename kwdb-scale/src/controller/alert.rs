@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use kwdb_scale_core::execute::StreamGap;
 use kwdb_scale_core::observation::diagnosis::{Adviser, Diagnosis, NEEDS_EVERY_STORE};
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::topology::{HostName, NodeId};
@@ -179,6 +180,15 @@ pub enum Alert {
         /// The token for [`Desired::released`](super::Desired::released), which only clears this alert.
         token: String,
     },
+    /// A repair has run beside enabled streams, which capture nothing until a person restarts them. The alert clears
+    /// when they run again.
+    #[non_exhaustive]
+    StreamsEnded {
+        /// The streams, each with its cure.
+        streams: Vec<StreamGap>,
+        /// The token for [`Desired::released`](super::Desired::released), which only clears this alert.
+        token: String,
+    },
 }
 
 impl Alert {
@@ -212,6 +222,7 @@ impl Alert {
             Self::Irreplaceable { .. } => "irreplaceable",
             Self::RepairHeldBack { .. } => "repair-held-back",
             Self::RowsUnproven { .. } => "rows-unproven",
+            Self::StreamsEnded { .. } => "streams-ended",
         }
     }
 
@@ -264,6 +275,7 @@ impl Alert {
             Self::Held { token, .. }
             | Self::LateJoin { token, .. }
             | Self::ZoneMajority { token, .. }
+            | Self::StreamsEnded { token, .. }
             | Self::RowsUnproven { token, .. } => token.clone(),
             Self::Failing { action, .. } => action.as_ref()?.key(),
         })
@@ -372,6 +384,12 @@ impl fmt::Display for Alert {
                 "since the {goal}, a time-series replica may be short, and balancing must stay off; keep the disks of \
                  lost machines, and run kwscale rewrite-rows; to clear only this alert, have your service release the \
                  token {token}"
+            ),
+            Self::StreamsEnded { streams, token } => write!(
+                f,
+                "a repair has ended the capture of streams: {}; to clear only this alert, have your service release the \
+                 token {token}",
+                Vec::from_iter(streams.iter().map(ToString::to_string)).join("; ")
             ),
             Self::FenceFailed(host) => write!(
                 f,

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::policy::TS_REBALANCE;
+use kwdb_scale_core::rows::{Query, Rows, StreamRow};
 use kwdb_scale_core::topology::NodeClass;
 
 use super::decide::{Conclusion, Situation, bad_hosts, decide, decide_in_part, is_repair};
@@ -104,10 +105,12 @@ impl Controller {
         let now = self.wall_time();
         self.memory.crashes.retain(|known| known.stands(&observation, now));
         let is_balancing_on = self.is_held_balancing_on(&history, &observation).await;
+        let streams = self.read_ended_streams(&history, &observation).await;
 
         let situation = Situation {
             now,
             is_balancing_on,
+            streams: streams.as_deref(),
             observation: &observation,
             inventory: &inventory,
             hosts: HostMap::new(&observation, &inventory),
@@ -135,6 +138,23 @@ impl Controller {
         let value =
             tokio::time::timeout(self.cluster.0.access.observe_deadline(), reading).await.ok()?.ok()?;
         Some(value.as_deref() != Some("false"))
+    }
+
+    async fn read_ended_streams(
+        &self,
+        history: &History,
+        observation: &Observation,
+    ) -> Option<Vec<StreamRow>> {
+        history.last_repair_beside_streams()?;
+
+        let facts = self.cluster.ports_of(observation).facts;
+        let reading = facts.fetch(&observation.gateway, &Query::Streams);
+        let answer =
+            tokio::time::timeout(self.cluster.0.access.observe_deadline(), reading).await.ok()?.ok()?;
+        match answer.rows {
+            Rows::Streams(streams) => Some(streams),
+            _ => None,
+        }
     }
 
     pub(super) fn overview(&self, observation: &Observation, history: &History) -> Overview {

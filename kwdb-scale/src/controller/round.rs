@@ -89,7 +89,7 @@ impl Controller {
                 Some(running) if is_urgent(&running.ledger()) => {}
                 Some(running) => drop(running.shutdown().await),
                 None if conclusion.decision.is_action() => {}
-                None => drop(self.cluster.interrupt_last_part().await),
+                None => drop(self.cluster.make_lock_free().await),
             }
         }
         appraisal.unless_incomplete()

@@ -21,10 +21,16 @@ impl History {
 
     /// Returns `true` if a newer operation has run since. That has inherited the setting, or has found it on.
     pub(crate) fn has_successor(&self, past: &Past) -> bool {
-        let mut newer = self.operations().take_while(|other| other.id != past.id);
-        newer.any(|other| {
-            let has_begun = other.ledger.cursor > 0 || other.ledger.saved.contains_key(TS_REBALANCE);
-            has_begun && other.last_record() >= past.last_record()
+        let has_run_since = |other: &&Past| other.id != past.id && other.last_record() >= past.last_record();
+        self.operations().filter(has_run_since).any(|other| {
+            let ledger = &other.ledger;
+            let has_changed_it = ledger.saved.contains_key(TS_REBALANCE);
+            if other.id > past.id {
+                ledger.cursor > 0 || has_changed_it || ledger.are_all_rows_equal()
+            } else {
+                // A cure is newer than the unfinished operation that inherits its hold.
+                past.ledger.plan.is_empty() && has_changed_it && ledger.are_all_rows_equal()
+            }
         })
     }
 }

@@ -45,6 +45,7 @@ pub(super) fn interventions_in(records: &[JournalRecord]) -> Vec<Intervention> {
             Record::Resumed => (Asked::Resume, None),
             Record::ResumedBy { by, .. } => (Asked::Resume, Some(by)),
             Record::ResumedTo { purpose: Purpose::Suspend, by, .. } => (Asked::Pause, Some(by)),
+            Record::ResumedTo { purpose: Purpose::Hold, .. } => continue,
             Record::ResumedTo { by, .. } => (Asked::Undo, Some(by)),
             _ => continue,
         };

@@ -19,7 +19,8 @@ pub(crate) fn new_journal_id(order: &Start, began: Timestamp, by: &str, older: &
     let time = older.iter().filter_map(|id| time_just_after(id)).fold(began, Timestamp::max);
     let time = time.strftime("%Y%m%dT%H%M%S.%3fZ");
     let key = key_in_id(order).unwrap_or_default();
-    format!("{time}-{}{key}-{}-{}", order.plan.kind(), order.plan.id, encode_name(by))
+    let kind = if order.plan.is_empty() { "cure-of-rows".to_owned() } else { order.plan.kind().to_string() };
+    format!("{time}-{kind}{key}-{}-{}", order.plan.id, encode_name(by))
 }
 
 /// Returns the part of an id that stands for the key of a start. No name can imitate it, because `~` is encoded there.

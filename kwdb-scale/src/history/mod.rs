@@ -91,6 +91,13 @@ impl History {
             .any(|past| !past.ledger.plan.change.add.is_empty() && self.has_end_after(past))
     }
 
+    /// Returns the last repair that has ended the capture of streams, unless a later change has seen to them. That
+    /// begins only once they are switched off, or their risk is accepted.
+    pub(crate) fn last_repair_beside_streams(&self) -> Option<&Past> {
+        let last = self.operations().find(|past| matches!(past.completion(), Completion::Over))?;
+        (!last.ledger.ended_streams().is_empty()).then_some(last)
+    }
+
     /// Returns the operation with this id.
     pub fn get(&self, id: &str) -> Option<&Past> {
         self.operations().find(|past| past.id == id)
@@ -148,7 +155,7 @@ impl History {
                 Entry::Operation(past) => match past.completion() {
                     // A newer operation that has ended supersedes older unfinished ones.
                     Completion::Over => return Ok(None),
-                    Completion::Refused => {}
+                    Completion::Void => {}
                     Completion::Unfinished => return Ok(Some(past)),
                 },
             }
@@ -193,7 +200,7 @@ impl History {
             match past.completion() {
                 Completion::Over => has_newer_ended = true,
                 Completion::Unfinished if !has_newer_ended || past.ledger.admitted => list.push(past),
-                Completion::Unfinished | Completion::Refused => {}
+                Completion::Unfinished | Completion::Void => {}
             }
         }
         list

@@ -120,8 +120,8 @@ pub struct PastStep {
 
 /// The state of an operation, as far as it matters for finding unfinished ones.
 pub(super) enum Completion {
-    /// It was refused, and changed nothing.
-    Refused,
+    /// It has changed no member, because it was refused, or is a cure of rows.
+    Void,
     /// It has ended and cannot be resumed.
     Over,
     Unfinished,
@@ -173,6 +173,11 @@ impl Past {
 
     /// Returns its goal, such as `scale-in of n4`.
     pub fn goal(&self) -> String {
+        // No other journal has an empty plan.
+        if self.ledger.plan.is_empty() {
+            let part = if self.ledger.are_all_rows_equal() { "end of" } else { "hold of balancing for" };
+            return format!("{part} a cure of rows");
+        }
         text::describe_goal(&self.ledger.plan)
     }
 
@@ -320,8 +325,9 @@ impl Past {
 
     pub(super) fn completion(&self) -> Completion {
         match &self.ledger.ended {
+            _ if self.ledger.plan.is_empty() => Completion::Void,
             Some(End::Done(_) | End::Undone(_)) => Completion::Over,
-            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => Completion::Refused,
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => Completion::Void,
             Some(End::Stopped(stopped)) if stopped.reason.is_final() => Completion::Over,
             _ => Completion::Unfinished,
         }
@@ -520,7 +526,7 @@ impl fmt::Display for Past {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plan = &self.ledger.plan;
         let done = self.ledger.cursor.min(plan.steps.len());
-        write!(f, "{}, begun {}", text::describe_goal(plan), self.began.strftime("%Y-%m-%d %H:%M:%SZ"))?;
+        write!(f, "{}, begun {}", self.goal(), self.began.strftime("%Y-%m-%d %H:%M:%SZ"))?;
         match &self.ledger.ended {
             Some(End::Done(_)) => f.write_str(": done"),
             Some(End::Undone(_)) => f.write_str(": undone"),

@@ -86,7 +86,8 @@ pub(crate) fn next_by_ledger(ledger: &Ledger, why: Option<Why>, stops: usize) ->
 fn next_after_end(ledger: &Ledger) -> Next {
     let has_found_loss = ledger.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica);
     let keeps_balancing_off = ledger.held_balancing().is_some();
-    if has_found_loss || keeps_balancing_off || !ledger.crashes.is_empty() {
+    let has_ended_streams = !ledger.ended_streams().is_empty();
+    if has_found_loss || keeps_balancing_off || has_ended_streams || !ledger.crashes.is_empty() {
         return Next::CallPerson;
     }
 

@@ -8,9 +8,9 @@ use jiff::Timestamp;
 use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::comparison::rewrite::{
-    Table, Window, can_overwrite_rows, can_read_any_replica, setting,
+    Table, Window, can_overwrite_rows, can_read_any_replica, has_write_history, setting,
 };
-use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, series_ranges};
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, ShortReplica, series_ranges};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Compare;
@@ -37,7 +37,7 @@ pub struct RowStatus {
     /// The description of the short replicas, with their cure. `None` if none is short.
     pub finding: Option<Finding>,
     /// For each table with a short replica, a statement that makes KWDB count its rows anew. It overwrites the newest
-    /// rows, so run it only as "False stored counts" in the manual says.
+    /// rows. [`Cluster::rewrite_rows`] runs it if only the stored counts differ.
     pub recounts: Vec<String>,
     /// The other findings of the comparison, such as a suspicion that could not be settled, or a crash.
     pub warnings: Vec<Finding>,
@@ -57,9 +57,11 @@ pub(crate) struct Seen {
     pub(crate) window: Window,
     pub(crate) trusted: Vec<NodeRef>,
     pub(crate) cut: Option<Timestamp>,
-    are_others_equal: bool,
-    /// Something was left out that a later comparison could reach.
-    pub(crate) has_gap: bool,
+    /// Empty if a suspicion is open.
+    pub(crate) short: Vec<ShortReplica>,
+    pub(crate) accepts_lost_deletes: bool,
+    has_history: bool,
+    pub(crate) are_others_equal: bool,
     holders: Holders,
 }
 
@@ -116,10 +118,23 @@ impl RowStatus {
     }
 
     /// States when the power has failed, at most five minutes too early. Only the rows just before that then count as
-    /// lost inserts. Otherwise [`Cluster::rewrite_rows`] takes the last start of each member, and the moment at which
-    /// time-series balancing was switched off.
+    /// lost inserts. From KWDB V3.3.0 on, the servers show which rows those are, so that this is seldom needed.
     pub fn cut_at(mut self, time: Timestamp) -> Self {
         self.seen.cut = Some(time);
+        self
+    }
+
+    /// Returns `true` if a rewrite could bring deleted rows back, so that it writes none until a person
+    /// [accepts that](Self::accept_lost_deletes). Before KWDB V3.3.0, a replica that has lost a `DELETE` looks like the
+    /// only one that has kept those rows. Nodes that a person has [named](Self::trust) need no such acceptance.
+    pub fn may_revive_deleted_rows(&self) -> bool {
+        let Seen { has_history, trusted, accepts_lost_deletes, .. } = &self.seen;
+        !has_history && trusted.is_empty() && !accepts_lost_deletes
+    }
+
+    /// Accepts [that risk](Self::may_revive_deleted_rows), as `--accept lost-deletes` does.
+    pub fn accept_lost_deletes(mut self) -> Self {
+        self.seen.accepts_lost_deletes = true;
         self
     }
 
@@ -142,7 +157,9 @@ impl Seen {
             trusted: Vec::new(),
             cut: None,
             are_others_equal,
-            has_gap: comparison.may_reach_more_later(),
+            short: if comparison.suspected.is_empty() { comparison.short.clone() } else { Vec::new() },
+            accepts_lost_deletes: false,
+            has_history: has_write_history(observation),
             holders: Holders::of(observation),
         }
     }
@@ -315,10 +332,7 @@ impl Cluster {
         // `control` asks the leaders of ranges. It is a future, so that it is set up only if a replica seems
         // short.
         let control = Box::pin(async {
-            let inventory = self.inventory();
-            let members = observation.of_class(NodeClass::Member);
-            let gateways =
-                Vec::from_iter(members.filter_map(|node| observation.gateway_of(node, &inventory)));
+            let gateways = self.gateways_of(observation);
             let expected = expected::by_observation(observation);
             self.acting_ports(expected, &gateways, no_journal())
                 .await

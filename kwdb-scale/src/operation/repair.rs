@@ -22,6 +22,7 @@ use super::pause_request::POLL;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
+use crate::rewrite::LOCK_LABEL;
 
 /// A repair waits this long for an older operation to be undone.
 const UNDO_DEADLINE: Duration = Duration::from_secs(180);
@@ -108,9 +109,42 @@ impl Cluster {
         running.ledger().is_data_safe().then(|| running.clone())
     }
 
+    async fn is_locked_by_cure(&self) -> bool {
+        let holder = self.ports().lock.holder().await.ok().flatten();
+        holder.is_some_and(|holder| holder.contains(LOCK_LABEL))
+    }
+
+    async fn is_run_only_holding(&self) -> bool {
+        let history = self.recent_history().await.unwrap_or_default();
+        history.operations().any(|past| past.why() == Some(Why::Running) && past.ledger().only_holds())
+    }
+
+    /// Returns `true` if the lock's holder is no obstacle to a repair.
+    pub(super) async fn would_lock_yield(&self) -> bool {
+        self.running_last_part().await.is_some()
+            || self.is_locked_by_cure().await
+            || self.is_run_only_holding().await
+    }
+
+    /// Displaces the last part of a repair, or outwaits a cure of rows, which keeps the lock for a moment. Returns
+    /// `false` if the lock is another's.
+    pub(crate) async fn make_lock_free(&self) -> bool {
+        if self.interrupt_last_part().await {
+            return true;
+        }
+
+        let outwaiting = async {
+            while self.is_locked_by_cure().await || self.is_run_only_holding().await {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        let _ = tokio::time::timeout(UNDO_DEADLINE, outwaiting).await;
+        matches!(self.ports().lock.holder().await, Ok(None))
+    }
+
     /// Makes a repair whose data is safe give up the lock, in whichever process it runs. Returns `false` if none
     /// runs, or if it does not react.
-    pub(crate) async fn interrupt_last_part(&self) -> bool {
+    async fn interrupt_last_part(&self) -> bool {
         let Some(repair) = self.running_last_part().await else { return false };
 
         let interrupting = async {

@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     /// Runs a stopped operation as a task. With a `purpose`, it is undone or suspended instead of continued.
-    pub(super) fn run_again<'a>(
+    pub(crate) fn run_again<'a>(
         &'a self,
         past: &'a Past,
         purpose: Option<Purpose>,
@@ -204,8 +204,9 @@ impl Cluster {
             }
 
             // A repair with a local journal can take the lock while the shared store is down. An undo may do
-            // the same, because a recommission needs it.
+            // the same, because a recommission needs it. A hold cannot wait for the lease of a process that has died.
             let locks_like_repair = ledger.plan.request.operation.is_repair()
+                || purpose == Some(Purpose::Hold)
                 || (self.bypasses_store() && purpose == Some(Purpose::Undo));
             let label = CoreOperation::lock_label(&ledger.plan);
             let lock = if locks_like_repair {

@@ -99,7 +99,7 @@ impl Cluster {
         let _delays_close = self.0.admission.enter().await?;
         let is_repair = order.plan.request.operation.is_repair();
         let (lock, history) = match self.check_and_lock(&order, Configuration::Compare).await {
-            Err(Error::Busy(_)) if is_repair && self.interrupt_last_part().await => {
+            Err(Error::Busy(_)) if is_repair && self.make_lock_free().await => {
                 self.check_and_lock(&order, Configuration::Trust).await?
             }
             locked => locked?,
@@ -138,10 +138,7 @@ impl Cluster {
         let plan = &order.plan;
         let began = self.ports().clock.now();
         let by = order.by.clone().unwrap_or_else(operator);
-        // The new id must sort after the newest one, even if the clock has stepped back.
-        let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
-        let id = history::new_journal_id(&order, began, &by, &older);
-        let journal = self.open_journal(&id).await?;
+        let (id, journal) = self.create_journal(&order, began, &by).await?;
 
         let expected = Some(expected::by_plan(plan, &plan.gateways));
         let ports =
@@ -171,7 +168,7 @@ impl Cluster {
         let is_repair = order.plan.request.operation.is_repair();
         match self.check_and_lock(order, Configuration::Trust).await {
             Ok((lock, _)) => lock.unlock().await,
-            Err(Error::Busy(_)) if is_repair && self.running_last_part().await.is_some() => {}
+            Err(Error::Busy(_)) if is_repair && self.would_lock_yield().await => {}
             Err(error) => return Err(error),
         }
         Ok(())
@@ -203,7 +200,7 @@ impl Cluster {
 
         let is_repair = order.plan.request.operation.is_repair();
         if let Ok(Some(holder)) = self.ports().lock.holder().await
-            && !(is_repair && self.running_last_part().await.is_some())
+            && !(is_repair && self.would_lock_yield().await)
         {
             return Err(self.lock_error(PortError::new(PortErrorKind::Denied, holder)));
         }
@@ -325,7 +322,20 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn open_journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
+    pub(crate) async fn create_journal(
+        &self,
+        order: &Start,
+        began: Timestamp,
+        by: &str,
+    ) -> Result<(String, Arc<dyn Journal>), Error> {
+        // The new id must sort after the newest one, even if the clock has stepped back.
+        let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
+        let id = history::new_journal_id(order, began, by, &older);
+        let journal = self.open_journal(&id).await?;
+        Ok((id, journal))
+    }
+
+    pub(crate) async fn open_journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
         self.0.journals.open(id).await.map_err(|e| Error::port(format!("the journal {id}"), e))
     }
 

@@ -1,75 +1,126 @@
-//! Switches on the time-series balancing that an operation has left off until the rows are proven.
+//! Ends the holds that wait for a proof of the rows, and writes the journals of a cure.
 
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::comparison::Effort;
-use kwdb_scale_core::execute::restore_held_balancing;
+use kwdb_scale_core::execute::{End, end_hold, release_balancing};
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::{Plan, plan_nothing};
 use kwdb_scale_core::policy::TS_REBALANCE;
+use kwdb_scale_core::ports::{PortErrorKind, Ports};
+use kwdb_scale_local::operator;
 
 use super::{OnProgress, RewriteProgress, Rewritten};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::Past;
+use crate::history::{History, Past, truncate_name};
 use crate::inspect::rows::Seen;
+
+/// A repair that finds the lock under this label only has to wait for a moment.
+pub(crate) const LOCK_LABEL: &str = "a cure of rows";
 
 impl Cluster {
     /// Follows a rewrite that has left the tables of `seen` equal.
-    pub(super) async fn release_balancing(
+    pub(super) async fn release_holds(
         &self,
         seen: &Seen,
         rewritten: &mut Rewritten,
         on_progress: OnProgress<'_>,
     ) {
         let Ok(now) = self.observe().await else { return };
-        // An unfinished operation restores the setting itself, and a paused one needs it off.
-        let Some(holder) = self.balancing_holder(&now).await.filter(|holder| holder.why().is_none()) else {
-            return;
-        };
-        if !self.are_all_ranges_proven(seen, &now, on_progress).await {
+        let history = self.recent_history_in(&now).await;
+        let is_held =
+            find_stopped_holder(&history, &now).is_some() || history.balancing_holder(&now).is_some();
+
+        if !is_held {
+            rewritten.are_all_proven = seen.are_others_equal;
             return;
         }
 
-        match self.restore_balancing(&holder, &now).await {
+        rewritten.are_all_proven =
+            seen.are_others_still_equal(&now) || self.prove_all_ranges(&now, on_progress).await;
+        if !rewritten.are_all_proven {
+            return;
+        }
+
+        match self.with_lock_of_cure(async || self.end_holds(&now).await).await {
             Ok(has_restored) => rewritten.has_restored_balancing = has_restored,
             Err(error) => {
-                let message = format!("all replicas are equal, but {TS_REBALANCE} is still false: {error}");
+                let message =
+                    format!("all replicas are equal, but {TS_REBALANCE} may still be false: {error}");
                 let finding = Finding::new("rewrite-setting", Severity::Refuse, message);
                 rewritten.stopped_by = Some(finding.cure("remove the cause, and try again"));
             }
         }
     }
 
-    async fn are_all_ranges_proven(
-        &self,
-        seen: &Seen,
-        now: &Observation,
-        on_progress: OnProgress<'_>,
-    ) -> bool {
-        if seen.are_others_still_equal(now) {
-            return true;
-        }
-        if seen.has_gap {
-            return false;
-        }
-
+    async fn prove_all_ranges(&self, now: &Observation, on_progress: OnProgress<'_>) -> bool {
         let report = &mut |counted, of| on_progress(RewriteProgress::Comparing { counted, of });
         let rows = self.compare_rows_with(now, Effort::Full, None, report).await;
         rows.doubted_ranges().is_empty() && !rows.may_reach_more_later()
     }
 
-    /// Returns `false` if another operation has inherited the setting meanwhile.
-    async fn restore_balancing(&self, holder: &Past, now: &Observation) -> Result<bool, Error> {
-        let lock = self.lock("the end of a rewrite").await?;
-        let restoring = async {
-            if self.balancing_holder(now).await.is_none_or(|current| current.id() != holder.id()) {
-                return Ok(false);
+    /// Returns `true` if that has switched balancing on. An operation may have inherited the setting meanwhile.
+    async fn end_holds(&self, now: &Observation) -> Result<bool, Error> {
+        let history = self.read_recent_history().await?.only(&self.id().await?);
+        let failure = |error| Error::port("the setting or its journal", error);
+
+        let mut has_restored = false;
+        if let Some(past) = find_stopped_holder(&history, now)
+            && let Some(End::Stopped(stopped)) = &past.ledger().ended
+        {
+            let ports = Ports { journal: self.open_journal(past.id()).await?, ..self.ports_of(now) };
+            let by = truncate_name(&operator());
+            has_restored = end_hold(past.ledger(), stopped, by, &ports, now).await.map_err(failure)?;
+        }
+
+        if let Some(holder) = history.balancing_holder(now).filter(|holder| holder.why().is_none()) {
+            // A pause still needs balancing off, and its resume inherits the hold.
+            if history.unfinished().iter().any(|past| past.ledger().is_suspended()) {
+                return Ok(has_restored);
             }
-            let settings = self.ports_of(now).settings;
-            let result = restore_held_balancing(holder.ledger(), &*settings, &now.gateway).await;
-            result.map(|()| true).map_err(|error| Error::port("the setting", error))
-        };
-        let result = restoring.await;
+            let (plan, ports) = self.open_journal_of_cure(now).await?;
+            release_balancing(holder.ledger(), plan, &ports, now).await.map_err(failure)?;
+            has_restored = true;
+        }
+        Ok(has_restored)
+    }
+
+    /// A journal that cannot be read must not hold the cure back.
+    pub(super) async fn recent_history_in(&self, now: &Observation) -> History {
+        let history = self.recent_history().await.unwrap_or_default();
+        now.cluster_id.known().map(|id| history.only(id)).unwrap_or_default()
+    }
+
+    /// The lock's last holder may have lost its power during an action, whose deadline the cure must not wait for.
+    pub(super) async fn with_lock_of_cure<T>(
+        &self,
+        work: impl AsyncFnOnce() -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let lock = self.lock_for_repair(LOCK_LABEL).await?;
+        let result = work().await;
         lock.unlock().await;
         result
     }
+
+    pub(super) async fn open_journal_of_cure(&self, now: &Observation) -> Result<(Plan, Ports), Error> {
+        let plan = plan_nothing(now, &self.empty_request(), self.policy());
+        let plan =
+            plan.map_err(|why| Error::unreadable(PortErrorKind::Unreachable, format!("unknown: {why}")))?;
+
+        let (_, journal) =
+            self.create_journal(&plan.clone().into(), self.ports().clock.now(), &operator()).await?;
+        Ok((plan, Ports { journal, ..self.ports_of(now) }))
+    }
+}
+
+/// Returns the operation that has stopped, and that holds its data or balancing, or would at its next run.
+fn find_stopped_holder<'a>(history: &'a History, now: &Observation) -> Option<&'a Past> {
+    let past = history.newest_unfinished().ok()??;
+    let ledger = past.ledger();
+
+    let is_holding = ledger.why_data_is_held().is_some()
+        || ledger.held_balancing().is_some()
+        || !ledger.find_restarted(now).is_empty();
+    let is_resting = ledger.admitted && matches!(ledger.ended, Some(End::Stopped(_)));
+    (is_holding && is_resting && !ledger.plan.request.operation.is_repair()).then_some(past)
 }

@@ -2,15 +2,15 @@
 
 use std::ops::{Bound, RangeBounds as _};
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::comparison::rewrite::Window;
 use kwdb_scale_core::ports::PortErrorKind;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::devices::Devices;
-use super::differences::{Difference, Times};
+use super::differences::{Difference, Fate, Times};
 use super::doubt::{DoubtKind, Doubts};
-use super::judge::{RowCopy, Trust, doubt_revived_rows, judge};
+use super::judge::{RowCopy, Trust, doubt_revived_rows, judge, lies_in, span_of, trust_unless_deleted};
 use super::last_minutes::LastMinutes;
 use super::outcome::{RewriteProgress, RewrittenTable};
 use super::periods::{Span, merge, shift, subtract};
@@ -25,6 +25,9 @@ const MOST_ATTEMPTS: usize = 3;
 /// A table is given up when this many of its statements have failed.
 const MOST_ERRORS: usize = 3;
 
+/// The writes of at most this time before a start are counted, if the timestamps do not show when the power has failed.
+const LONGEST_OUTAGE: SignedDuration = SignedDuration::from_hours(24);
+
 /// The state of a table's values.
 pub(super) enum Values {
     /// They are equal, and it was not necessary to write.
@@ -38,20 +41,19 @@ pub(super) struct Cure<'a> {
     pub(super) statements: Statements<'a>,
     pub(super) result: &'a mut RewrittenTable,
     pub(super) progress: &'a UnboundedSender<RewriteProgress>,
+    /// If so, each hour whose counts differ is compared, and not only the last minutes before each cut.
+    pub(super) do_counts_differ: bool,
 }
 
 /// The slices that differ.
 type Found = Vec<(Span, Vec<Difference>)>;
 
 /// Where to look, and whom to believe.
-#[derive(Clone, Copy)]
-pub(super) struct Terms<'a> {
-    pub(super) cuts: &'a [Span],
+pub(super) struct Terms {
+    pub(super) cuts: Vec<Span>,
     /// If there is one, no other of the `cuts` explains a missing row.
-    pub(super) stated_cut: Option<&'a Span>,
-    pub(super) trusted: Option<&'a Nodes>,
-    /// If so, each hour whose counts differ is compared, and not only the last minutes before each cut.
-    pub(super) do_counts_differ: bool,
+    pub(super) stated_cut: Option<Span>,
+    pub(super) trusted: Option<Nodes>,
 }
 
 enum Judgement {
@@ -60,7 +62,7 @@ enum Judgement {
 }
 
 impl Cure<'_> {
-    pub(super) async fn run(mut self, terms: Terms<'_>) -> Result<Values, Setback> {
+    pub(super) async fn run(mut self, terms: &Terms) -> Result<Values, Setback> {
         let _ = self.progress.send(RewriteProgress::Searching(self.result.table.clone()));
         let mut errors = 0;
         let mut may_retry = || {
@@ -86,34 +88,73 @@ impl Cure<'_> {
         }
     }
 
-    async fn compare_and_judge(&mut self, terms: Terms<'_>) -> Result<Judgement, Setback> {
-        let mut last_minutes = self.find_last_minutes(terms.cuts).await?;
-        let slices = self.choose_slices(&last_minutes, terms.do_counts_differ).await?;
+    async fn compare_and_judge(&mut self, terms: &Terms) -> Result<Judgement, Setback> {
+        let mut last_minutes = self.find_last_minutes(&terms.cuts).await?;
+        let slices = self.choose_slices(&last_minutes).await?;
 
-        let found = self.examine(slices.clone()).await?;
+        let mut found = self.examine(slices.clone()).await?;
         self.result.compared = merge([self.result.compared.clone(), slices].concat());
         if found.is_empty() {
             return Ok(Judgement::Final(Values::Untouched));
         }
 
         let devices = self.statements.find_devices().await?;
-        let differences = || found.iter().flat_map(|(_, differences)| differences);
-        for difference in differences() {
+        for difference in differences_in(&found) {
             last_minutes.note_row(*difference.times.end());
         }
-
-        if let Some(cut) = terms.stated_cut {
+        if let Some(cut) = &terms.stated_cut {
             last_minutes.keep_only(cut);
         }
+        self.explain_gaps(&mut found, &devices, &last_minutes.spans(), terms).await?;
 
-        let trust = match terms.trusted {
-            Some(nodes) => Ok(Trust::Named(nodes.clone())),
-            None => judge(differences(), &devices, last_minutes.spans()),
+        let trust = match &terms.trusted {
+            Some(nodes) => trust_unless_deleted(differences_in(&found), &devices, nodes),
+            None => judge(differences_in(&found), &devices, last_minutes.spans()),
         };
         Ok(match trust {
             Ok(trust) => Judgement::Curable { found, trust, devices },
             Err(doubts) => Judgement::Final(Values::InDoubt(doubts)),
         })
+    }
+
+    /// An old server shows no deletions, so there the rows of the last minutes pass for lost inserts.
+    async fn explain_gaps(
+        &mut self,
+        found: &mut Found,
+        devices: &Devices,
+        last_minutes: &[Span],
+        terms: &Terms,
+    ) -> Result<(), Setback> {
+        let has_history = self.statements.has_history();
+        if has_history {
+            let gaps = found.iter_mut().flat_map(|(_, differences)| differences).collect();
+            let first_cut = last_minutes.first().map_or(Timestamp::MAX, |span| span.start);
+            self.statements.explain_gaps(gaps, devices, first_cut, terms.trusted.is_some()).await?;
+        }
+
+        for gap in found.iter_mut().flat_map(|(_, differences)| differences) {
+            let is_before_cut = lies_in(last_minutes, &gap.times);
+            if !has_history && is_before_cut {
+                gap.fate = Fate::Lost;
+            } else if gap.fate == Fate::Lost && terms.stated_cut.is_some() && !is_before_cut {
+                gap.fate = Fate::Unknown;
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the lost writes to old rows, such as corrections, which neither counts nor the last minutes show.
+    async fn find_uneven_writes(&mut self, last_minutes: &LastMinutes) -> Result<Vec<Span>, Setback> {
+        let mut hours = Vec::new();
+        if !self.statements.has_history() {
+            return Ok(hours);
+        }
+
+        for span in last_minutes.spans() {
+            let written = span.start.max(shift(span.end, -LONGEST_OUTAGE))..span.end;
+            hours.extend(self.statements.find_uneven_writes(&written).await?);
+        }
+        Ok(hours)
     }
 
     async fn find_last_minutes(&mut self, cuts: &[Span]) -> Result<LastMinutes, Setback> {
@@ -126,17 +167,16 @@ impl Cure<'_> {
         Ok(last_minutes)
     }
 
-    async fn choose_slices(
-        &mut self,
-        last_minutes: &LastMinutes,
-        do_counts_differ: bool,
-    ) -> Result<Vec<Span>, Setback> {
+    async fn choose_slices(&mut self, last_minutes: &LastMinutes) -> Result<Vec<Span>, Setback> {
+        let hours = self.find_uneven_writes(last_minutes).await?;
+        let has_uneven_deletion = hours.iter().any(|hour| hour.contains(&Timestamp::UNIX_EPOCH));
+
         let mut slices = Vec::new();
-        if do_counts_differ {
+        if self.do_counts_differ || has_uneven_deletion {
             slices = self.statements.find_slices(&mut self.result.unnamed_hours).await?;
         }
 
-        for span in last_minutes.spans() {
+        for span in merge([last_minutes.spans(), hours].concat()) {
             for rest in subtract(&span, &slices) {
                 slices.extend(self.statements.split_into_slices(&rest).await?);
             }
@@ -227,7 +267,7 @@ impl Cure<'_> {
     async fn write_round(&mut self, copy: &RowCopy, written: &mut Written) -> Result<(), Setback> {
         // The future may be dropped while a statement writes, so its rows are listed first.
         let result = &mut *self.result;
-        let span = *copy.times.start()..shift(*copy.times.end(), SignedDuration::from_nanos(1));
+        let span = span_of(&copy.times);
         let spans_before = result.spans.clone();
         result.spans = merge([spans_before.clone(), vec![span]].concat());
         let new_devices = &copy.devices - &result.devices;
@@ -250,6 +290,10 @@ impl Cure<'_> {
         }
         round
     }
+}
+
+fn differences_in(found: &Found) -> impl Iterator<Item = &Difference> {
+    found.iter().flat_map(|(_, differences)| differences)
 }
 
 fn overlaps((start, end): Window, times: &Times) -> bool {

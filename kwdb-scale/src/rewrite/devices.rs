@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use kwdb_scale_core::topology::NodeId;
 
 use super::statements::{CATCH_UP, Setback, Statements};
@@ -14,6 +15,8 @@ use crate::access::session::{Read, TextRow};
 pub(super) struct Devices {
     /// The time of the oldest row as text, for each device that a replica lacks or begins at another time.
     pub(super) uneven: BTreeMap<String, ByNode<String>>,
+    /// The time of the oldest row on each node that has any.
+    pub(super) oldest_rows: ByNode<Timestamp>,
     /// An index into `ranges`.
     range_of: BTreeMap<String, usize>,
     ranges: Vec<SeenRange>,
@@ -31,6 +34,12 @@ impl Statements<'_> {
         let target = self.target;
         let read = Read::Devices(&target.table);
         let mut survey = self.survey(read, parse_device).await?;
+        let mut oldest_rows = ByNode::new();
+        for (node, time) in survey.values() {
+            let time = time.parse().unwrap_or(Timestamp::MIN);
+            oldest_rows.entry(node).and_modify(|oldest| *oldest = time.min(*oldest)).or_insert(time);
+        }
+
         let mut uneven = survey.take_uneven();
 
         // Clients add devices, and a retention moves the oldest row.
@@ -41,7 +50,7 @@ impl Statements<'_> {
         }
 
         let uneven = uneven.into_iter().map(|((device, ()), oldest)| (device, oldest)).collect();
-        Ok(Devices::new(uneven, &survey.readers, &survey.layout))
+        Ok(Devices { oldest_rows, ..Devices::new(uneven, &survey.readers, &survey.layout) })
     }
 }
 
@@ -74,7 +83,7 @@ impl Devices {
                     .extend(range.replicas.iter().filter(|node| !oldest.contains_key(node)));
             }
         }
-        Self { uneven, range_of, ranges }
+        Self { uneven, oldest_rows: ByNode::new(), range_of, ranges }
     }
 
     fn range(&self, device: &str) -> Option<&SeenRange> {

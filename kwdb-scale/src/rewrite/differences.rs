@@ -35,6 +35,19 @@ pub(super) struct Difference {
     pub(super) rows: u64,
     /// The nodes of a group agree. If rows are missing, the only group has them.
     pub(super) groups: Vec<Nodes>,
+    /// The start of the period that has those rows, and its length.
+    pub(super) period: Timestamp,
+    pub(super) length: Option<SignedDuration>,
+    pub(super) fate: Fate,
+}
+
+/// The reason why rows are missing.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Fate {
+    Unknown,
+    Lost,
+    /// The replicas that have them have lost a `DELETE`. This statement deletes them, and no other rows.
+    Deleted(Option<String>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -110,7 +123,7 @@ impl Statements<'_> {
                 again = Some(self.survey_digests(&part, length).await?.take_uneven());
             }
 
-            let level = Level { survey: &survey, again, is_first, is_last: length.is_none() };
+            let level = Level { survey: &survey, again, is_first, length };
             let to_divide = level.sort_out(uneven, &mut differences);
             let Some(next) = to_divide.part() else { break };
             part = next;
@@ -135,7 +148,7 @@ struct Level<'a> {
     /// `None` if all periods must be divided anyway.
     again: Option<Uneven>,
     is_first: bool,
-    is_last: bool,
+    length: Option<SignedDuration>,
 }
 
 impl Level<'_> {
@@ -157,6 +170,9 @@ impl Level<'_> {
                     times: times.clone(),
                     rows,
                     groups,
+                    period: key.1,
+                    length: self.length,
+                    fate: Fate::Unknown,
                 });
             };
 
@@ -178,7 +194,7 @@ impl Level<'_> {
             }
             if has_lasted && by_rows.len() == 1 {
                 add(Kind::Missing, by_rows);
-            } else if has_lasted && self.is_last {
+            } else if has_lasted && self.length.is_none() {
                 add(Kind::Values, by_rows);
             } else {
                 to_divide.0.insert((key.0, *times.start()), *times.end());

@@ -8,7 +8,7 @@ use kwdb_scale_core::topology::{NodeId, format_node_ids};
 use serde::Serialize;
 
 use super::devices::Devices;
-use super::differences::Difference;
+use super::differences::{Difference, Fate};
 use super::survey::Nodes;
 
 const ITEMS_SHOWN: usize = 5;
@@ -29,6 +29,9 @@ pub struct Doubt {
     pub hours: BTreeSet<Timestamp>,
     /// The number of rows. A comparison of only the oldest rows adds none.
     pub rows: u64,
+    /// For [deleted](DoubtKind::Deleted) rows, the statements that delete them on all replicas, and no other rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub statements: Vec<String>,
 }
 
 /// The reason for a [`Doubt`].
@@ -38,6 +41,8 @@ pub struct Doubt {
 pub enum DoubtKind {
     /// A node shows rows of other devices under one that it had lost. It must leave the cluster.
     FalseRows,
+    /// A replica shows that a client has deleted the rows, so those that have them have lost that `DELETE`.
+    Deleted,
     /// Replicas have different values for one key. One may have lost a correction.
     OtherValues,
     /// Replicas have different tags for one device. One may have lost an `UPDATE`.
@@ -46,8 +51,8 @@ pub enum DoubtKind {
     OtherOldestRow,
     /// Each of two replicas has rows of a device that the other lacks.
     Crosswise,
-    /// The missing rows lie outside the last minutes before the cut. A copy may have arrived short, or the other
-    /// replicas may have lost a `DELETE`.
+    /// Nothing shows that a power cut has taken the rows. A copy may have arrived short, or the other replicas may have
+    /// lost a `DELETE`.
     NotBeforeCut,
     /// The only replica with all rows of a device lacks another device, so its rows may be false.
     SourceLacksDevice,
@@ -75,6 +80,9 @@ impl Doubts {
         let doubt = self.entry(kind, device, groups.clone(), devices);
         doubt.hours.insert(start_of_hour(*times.start()));
         doubt.rows += rows;
+        if let Fate::Deleted(Some(statement)) = &difference.fate {
+            doubt.statements.push(statement.clone());
+        }
     }
 
     pub(super) fn add_all(&mut self, kind: DoubtKind, differences: &[&Difference], devices: &Devices) {
@@ -103,6 +111,7 @@ impl Doubts {
             devices: BTreeSet::new(),
             hours: BTreeSet::new(),
             rows: 0,
+            statements: Vec::new(),
         });
         doubt.devices.insert(device.to_owned());
         doubt
@@ -125,6 +134,9 @@ impl DoubtKind {
                 "the node that had lost these devices now shows false rows under them, so it must leave before any rewrite without --trust: see \"Remove a \
                  node with false rows\" in docs/power-cuts.md"
             }
+            Self::Deleted => {
+                "repeat that DELETE, or run the listed statements; then run kwscale rewrite-rows again"
+            }
             Self::OtherValues => {
                 "write the right values again, or name the nodes that have them: kwscale rewrite-rows --trust NODES"
             }
@@ -137,7 +149,7 @@ impl DoubtKind {
             }
             Self::NotBeforeCut => {
                 "if those rows were deleted, repeat the DELETE; otherwise name the nodes that have them: kwscale \
-                 rewrite-rows --trust NODES; if the power has failed just after them, give that time with --cut"
+                 rewrite-rows --trust NODES"
             }
             Self::Untrusted => {
                 "a rewrite deletes nothing; if those rows were deleted, repeat the DELETE; if they are right, trust their \
@@ -169,7 +181,8 @@ impl fmt::Display for Doubt {
         f.write_str(match self.kind {
             DoubtKind::FalseRows => "; the write has uncovered false rows",
             DoubtKind::Crosswise => "; each of two replicas has rows that the other lacks",
-            DoubtKind::NotBeforeCut => "; that is not in the last minutes before a power cut",
+            DoubtKind::NotBeforeCut => "; nothing shows that a power cut has taken them",
+            DoubtKind::Deleted => "; a client has deleted them",
             DoubtKind::SourceLacksDevice => "; the fullest replica lacks another device",
             DoubtKind::HeldBack => "; that looks like a lost insert",
             DoubtKind::Untrusted => "; no trusted node has that",
@@ -178,7 +191,15 @@ impl fmt::Display for Doubt {
 
         write!(f, "\n    devices: {}", abridge_devices(&self.devices))?;
         let hours = self.hours.iter().map(|hour| hour.strftime("%Y-%m-%d %H:00").to_string());
-        write!(f, "\n    hours (UTC): {}", abridge(hours))
+        write!(f, "\n    hours (UTC): {}", abridge(hours))?;
+
+        for statement in self.statements.iter().take(ITEMS_SHOWN) {
+            write!(f, "\n    {statement}")?;
+        }
+        match self.statements.len().saturating_sub(ITEMS_SHOWN) {
+            0 => Ok(()),
+            more => write!(f, "\n    and {more} more statements, which --format json lists"),
+        }
     }
 }
 

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::comparison::rewrite::Source;
 
 use super::devices::Devices;
-use super::differences::{Difference, Kind, MOST_NAMED, Times, hull};
+use super::differences::{Difference, Fate, Kind, MOST_NAMED, Times, hull};
 use super::doubt::{DoubtKind, Doubts};
-use super::periods::Span;
+use super::periods::{Span, merge, shift};
 use super::survey::{ByNode, Nodes, group_by};
 
 pub(super) enum Trust {
@@ -16,7 +16,7 @@ pub(super) enum Trust {
     Named(Nodes),
     /// The nodes that had all rows of each device before the first write. A write can make a replica show false
     /// rows, so they are never judged anew.
-    Judged { sources: BTreeMap<String, Nodes>, last_minutes: Vec<Span> },
+    Judged { sources: BTreeMap<String, Nodes>, lost: Vec<Span> },
 }
 
 /// The work of one repeated statement.
@@ -38,17 +38,26 @@ pub(super) fn judge<'a>(
 ) -> Result<Trust, Doubts> {
     let mut doubts = Doubts::default();
     let mut gaps: BTreeMap<&str, Vec<&Difference>> = BTreeMap::new();
+    let mut lost = last_minutes;
+    let mut deleted = BTreeSet::new();
     for difference in differences {
-        match difference.kind {
-            Kind::Values => doubts.add(DoubtKind::OtherValues, difference, devices),
-            Kind::Tags => doubts.add(DoubtKind::OtherTags, difference, devices),
-            Kind::Missing if !lies_in(&last_minutes, &difference.times) => {
-                doubts.add(DoubtKind::NotBeforeCut, difference, devices);
+        match (difference.kind, &difference.fate) {
+            (Kind::Values, _) => doubts.add(DoubtKind::OtherValues, difference, devices),
+            (Kind::Tags, _) => doubts.add(DoubtKind::OtherTags, difference, devices),
+            (Kind::Missing, Fate::Unknown) => doubts.add(DoubtKind::NotBeforeCut, difference, devices),
+            (Kind::Missing, Fate::Deleted(_)) => {
+                doubts.add(DoubtKind::Deleted, difference, devices);
+                deleted.insert(difference.device.as_str());
             }
-            Kind::Missing => gaps.entry(&difference.device).or_default().push(difference),
+            (Kind::Missing, Fate::Lost) => {
+                gaps.entry(&difference.device).or_default().push(difference);
+                lost.push(span_of(&difference.times));
+            }
         }
     }
-    doubt_uneven_devices(devices, &last_minutes, &mut doubts);
+
+    let lost = merge(lost);
+    doubt_uneven_devices(devices, &lost, &deleted, &mut doubts);
 
     let mut sources = BTreeMap::new();
     let mut lost_inserts = Vec::new();
@@ -62,7 +71,7 @@ pub(super) fn judge<'a>(
         }
     }
     if doubts.is_empty() {
-        return Ok(Trust::Judged { sources, last_minutes });
+        return Ok(Trust::Judged { sources, lost });
     }
 
     // Trust would copy these too, so the person must see them.
@@ -70,15 +79,34 @@ pub(super) fn judge<'a>(
     Err(doubts)
 }
 
-fn lies_in(spans: &[Span], times: &Times) -> bool {
-    spans.iter().any(|span| span.contains(times.start()) && span.contains(times.end()))
+/// Even a person's trust copies no row that is known to be deleted.
+pub(super) fn trust_unless_deleted<'a>(
+    differences: impl Iterator<Item = &'a Difference>,
+    devices: &Devices,
+    trusted: &Nodes,
+) -> Result<Trust, Doubts> {
+    let mut doubts = Doubts::default();
+    for difference in differences.filter(|difference| matches!(difference.fate, Fate::Deleted(_))) {
+        doubts.add(DoubtKind::Deleted, difference, devices);
+    }
+    if doubts.is_empty() { Ok(Trust::Named(trusted.clone())) } else { Err(doubts) }
 }
 
-fn doubt_uneven_devices(devices: &Devices, last_minutes: &[Span], doubts: &mut Doubts) {
-    for (device, oldest) in &devices.uneven {
+/// The `spans` are [merged](merge).
+pub(super) fn lies_in(spans: &[Span], times: &Times) -> bool {
+    let ended_before = spans.partition_point(|span| span.end <= *times.start());
+    spans.get(ended_before).is_some_and(|span| span.contains(times.start()) && span.contains(times.end()))
+}
+
+pub(super) fn span_of(times: &Times) -> Span {
+    *times.start()..shift(*times.end(), SignedDuration::from_nanos(1))
+}
+
+fn doubt_uneven_devices(devices: &Devices, lost: &[Span], deleted: &BTreeSet<&str>, doubts: &mut Doubts) {
+    for (device, oldest) in devices.uneven.iter().filter(|(device, _)| !deleted.contains(device.as_str())) {
         let groups = group_by(oldest, |time| time);
         let first = first_time(oldest);
-        let is_new = first.is_some_and(|at| lies_in(last_minutes, &(at..=at)));
+        let is_new = first.is_some_and(|at| lies_in(lost, &(at..=at)));
 
         if groups.len() > 1 {
             doubts.add_device(DoubtKind::OtherOldestRow, device, groups, devices, first);
@@ -144,10 +172,10 @@ impl Trust {
                     _ => Err(Some(DoubtKind::OtherValues)),
                 }
             }
-            Self::Judged { sources, last_minutes } => {
+            Self::Judged { sources, lost } => {
                 let nodes = sources.get(&difference.device).ok_or(None)?;
                 let is_gap = difference.kind == Kind::Missing && difference.holders().is_superset(nodes);
-                if is_gap && lies_in(last_minutes, &difference.times) {
+                if is_gap && lies_in(lost, &difference.times) {
                     return Ok(nodes);
                 }
 

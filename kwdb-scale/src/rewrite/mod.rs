@@ -1,17 +1,22 @@
 //! Restores the rows that time-series replicas lack.
 //!
 //! [`rounds`] takes each table through its [`cure`]. That finds the [`differences`] between its replicas and their
-//! [`devices`], each by a [`survey`]. The [`judge`] then names the replicas to copy from, or raises a [`doubt`].
+//! [`devices`], each by a [`survey`]. By the [`evidence`], the [`judge`] then names the replicas to copy from, or raises a
+//! [`doubt`]. After a [`power_cut`], a [`hold`] comes first, and the end restores [`balancing`].
 
 mod balancing;
 mod cure;
 mod devices;
 mod differences;
 mod doubt;
+mod evidence;
+mod hold;
 mod judge;
 mod last_minutes;
 mod outcome;
 mod periods;
+mod power_cut;
+mod recopy;
 mod rounds;
 mod setting;
 mod statements;
@@ -30,8 +35,10 @@ use kwdb_scale_core::topology::{ClusterId, NodeClass};
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+pub(crate) use self::balancing::LOCK_LABEL;
 pub use self::doubt::{Doubt, DoubtKind};
 pub use self::outcome::{RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
+pub use self::power_cut::{CureOptions, Cured};
 use self::rounds::Rounds;
 use self::statements::{Gateway, Sessions};
 use self::survey::Nodes;
@@ -43,32 +50,37 @@ use crate::operation::find_node;
 
 type OnProgress<'a> = &'a mut (dyn FnMut(RewriteProgress) + Send);
 
+/// Each statement on a table can need a gigabyte on its gateway, and slows the clients down.
+const TABLES_AT_ONCE: usize = 4;
+
 /// A rewrite that may begin.
 struct Order {
     seen: Seen,
     trusted: Option<Nodes>,
     watch: Watch,
-    sessions: Sessions,
+    workers: Vec<Sessions>,
 }
 
 /// # Restoring time-series rows
 impl Cluster {
-    /// Compares the values of time-series replicas, and restores the inserts that a power cut has taken from some.
+    /// Compares the values of time-series replicas, and restores the inserts that a power cut has taken from some. This
+    /// is the last part of [`cure_rows`](Self::cure_rows), which also switches balancing off and waits for the members.
     ///
     /// It compares the last minutes before the cut in every table of `seen`, and the hours that differ in
     /// [those with a short replica](RowStatus::tables_to_rewrite). It writes to a table only if all its differences look
     /// like lost inserts, or if `seen` [names the nodes to trust](RowStatus::trust). Otherwise the table is
     /// [refused](RewriteOutcome::Refused), with its [doubts](RewrittenTable::doubts). It never deletes a row, and writes
-    /// only within the [window](Self::compare_rows_with_window).
+    /// only within the [window](Self::compare_rows_with_window). A replica that has lost all its rows is copied again if
+    /// its peers are trusted, and false stored counts are corrected.
     ///
     /// **Let a person approve `seen` first,** and show them [the risks](Rewritten::RISKS).
     ///
-    /// It uses the configured SQL login, which must be an admin's. It takes no lock and writes no journal, and
+    /// It uses the configured SQL login, which must be an admin's. It writes without the lock, and
     /// stops as soon as an operation runs, a member is down, or a replica moves. It may be repeated.
     ///
     /// It ends a repair that only has its [last part](kwdb_scale_core::execute::Ledger::is_data_safe) left. If an
-    /// operation has [left balancing off](crate::WarningKind::BalancingOff), and all replicas are equal in the end, it
-    /// switches that on, even if no table needed a rewrite. It holds the lock for those two actions.
+    /// operation or a cure [keeps balancing off](crate::WarningKind::BalancingOff), and all replicas are equal in the end,
+    /// it switches that on, even if no table needed a rewrite. It holds the lock for those two actions, and journals them.
     ///
     /// While its statements run, a cluster setting makes all clients read random replicas. To stop early, call
     /// [`close`](Self::close), which waits until that is restored. If you drop the future, a task restores it.
@@ -116,7 +128,7 @@ impl Cluster {
 
             let mut rewritten = self.rewrite_in_task(order, on_progress).await?;
             if rewritten.is_complete() {
-                self.release_balancing(&status.seen, &mut rewritten, on_progress).await;
+                self.release_holds(&status.seen, &mut rewritten, on_progress).await;
             }
             Ok(rewritten)
         })
@@ -138,15 +150,16 @@ impl Cluster {
         }
 
         let trusted = self.find_trusted(&observation, &seen.trusted).map_err(refusal)?;
-        let sessions = self.open_sessions(wanted, &observation).map_err(refusal)?;
-        let watch = Watch::new(self, observation);
+        let workers = (0..TABLES_AT_ONCE).map(|_| self.open_sessions(wanted, &observation));
+        let workers = workers.collect::<Result<_, _>>().map_err(refusal)?;
+        let watch = Watch::new(self, observation, status.may_revive_deleted_rows());
         if status.tables_to_rewrite().next().is_some() {
             watch.begin_writing();
         }
         if !seen.tables.is_empty() {
             watch.look_before_start().await.map_err(refusal)?;
         }
-        Ok(Order { seen, trusted, watch, sessions })
+        Ok(Order { seen, trusted, watch, workers })
     }
 
     fn find_trusted(&self, observation: &Observation, names: &[NodeRef]) -> Result<Option<Nodes>, Obstacle> {
@@ -173,9 +186,7 @@ impl Cluster {
             *observation.gateway_node.known().ok_or_else(|| Obstacle::unreadable("its id is unknown"))?;
         let open = |node, address: &_| Gateway { node, session: self.0.access.session(cluster, address) };
 
-        let inventory = self.inventory();
-        let members = observation.of_class(NodeClass::Member).filter(|node| node.id != own);
-        let others = members.filter_map(|node| observation.gateway_of(node, &inventory));
+        let others = self.gateways_of(observation).into_iter().filter(|gateway| gateway.node != own);
         Ok(Sessions {
             main: open(own, &observation.gateway),
             others: others.map(|gateway| open(gateway.node, &gateway.sql_address)).collect(),

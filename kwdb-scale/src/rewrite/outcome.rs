@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::warning::Warning;
 use serde::Serialize;
 
 use super::doubt::{Doubt, abridge_devices};
@@ -32,14 +33,17 @@ pub struct Rewritten {
     /// | `rewrite-setting` | The setting for random replicas cannot be changed, or somebody else has changed it. Or balancing cannot be switched on |
     /// | `count-crashed`, `cluster-readable` | A count has crashed a member, or the cluster does not answer |
     /// | `rewrite-trust` | A trusted node is no member |
+    /// | `lost-deletes` | [Deleted rows could come back](crate::RowStatus::may_revive_deleted_rows) |
     /// | `rewrite-stopped` | The handle was closed |
     pub stopped_by: Option<Finding>,
     /// The statement that a person must run, because the setting for random replicas is still on. Either it could
     /// not be restored, or another rewrite has set it, which was killed or still runs.
     pub unrestored: Option<String>,
-    /// `true` if an operation had left time-series balancing off, and this rewrite has switched it on, because all
-    /// replicas are equal now.
+    /// `true` if an operation or a cure had switched time-series balancing off, and this rewrite has switched it on,
+    /// because all replicas are equal now.
     pub has_restored_balancing: bool,
+    /// `true` if it is complete, and the ranges that it has not rewritten were all found equal.
+    pub are_all_proven: bool,
 }
 
 /// One table in [`Rewritten`].
@@ -55,6 +59,10 @@ pub struct RewrittenTable {
     pub doubts: Vec<Doubt>,
     /// The spans of time in which the values and tags of its replicas were compared, in order.
     pub compared: Vec<Range<Timestamp>>,
+    /// The number of replicas that had lost all their rows, and that KWDB has copied again.
+    pub replicas_copied: usize,
+    /// `true` if only its stored counts have differed, so that the newest rows were overwritten with themselves.
+    pub was_recounted: bool,
     /// The number of rounds of writing. In each, KWDB picks the replicas at random.
     pub rounds: usize,
     /// The number of rows that were written, without those of a statement that has failed or was cut short.
@@ -89,7 +97,7 @@ pub enum RewriteOutcome {
     ReaderUnknown,
     /// A replica is still short.
     Short,
-    /// The counts of its replicas differ, but those of no hour do. Suspect false stored counts, or a retention.
+    /// The counts of its replicas differ, but those of no hour do, and a recount has not changed that.
     SuspectStoredCounts,
     /// Its rounds have run, but not all of its replicas could be compared afterwards.
     NotCompared,
@@ -103,6 +111,21 @@ pub enum RewriteOutcome {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum RewriteProgress {
+    /// A cure waits for the cluster, for a member or for an operation. The wording may change.
+    Waiting(String),
+    /// A cure has switched balancing off, or has held an operation still. The wording may change.
+    Held(String),
+    /// KWDB may copy a short replica although the data is held, or the shared store is down.
+    Warning(Warning),
+    /// KWDB copies the replicas again that have lost all their rows.
+    Copying {
+        /// The number of replicas that have had their turn.
+        done: usize,
+        /// The number of all.
+        of: usize,
+    },
+    /// It has overwritten rows to correct false stored counts, and waits until the nodes have written their files.
+    Recounting,
     /// It compares the counts of the remaining tables.
     Comparing {
         /// The number of ranges that were counted.
@@ -129,8 +152,8 @@ pub enum RewriteProgress {
 impl Rewritten {
     /// The risks that a person must know before a rewrite, one on each line. The wording may change.
     pub const RISKS: &str = "\
-        A replica that has lost the DELETE of its newest rows looks like the only one that has kept them, so those rows \
-        come back. The result lists what was written.\n\
+        If no replica shows a DELETE that the cut has lost, as before KWDB V3.3.0, those rows can come back. The result \
+        lists what was written.\n\
         The rows and values of a node that you trust are copied without a test, and overwrite those of the others.\n\
         A row that a client deletes or corrects while it is being copied can come back. So stop such clients, and alter no \
         table meanwhile.\n\
@@ -148,7 +171,11 @@ impl Rewritten {
 
 impl fmt::Display for Rewritten {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_news = |table: &&RewrittenTable| table.outcome != RewriteOutcome::Equal || table.rounds > 0;
+        let is_news = |table: &&RewrittenTable| {
+            table.outcome != RewriteOutcome::Equal
+                || table.rounds + table.replicas_copied > 0
+                || table.was_recounted
+        };
         for table in self.tables.iter().filter(is_news) {
             table.fmt(f)?;
             writeln!(f)?;
@@ -189,6 +216,8 @@ impl RewrittenTable {
             outcome: RewriteOutcome::Unfinished,
             doubts: Vec::new(),
             compared: Vec::new(),
+            replicas_copied: 0,
+            was_recounted: false,
             rounds: 0,
             rows_written: 0,
             spans: Vec::new(),
@@ -215,12 +244,17 @@ impl fmt::Display for RewrittenTable {
         } = self;
         let rows = if *rows_written == 1 { "row" } else { "rows" };
         match rounds {
+            0 if self.was_recounted => write!(f, "{table}: its rows were counted anew; {outcome}")?,
+            0 if self.replicas_copied > 0 => {
+                write!(f, "{table}: its empty replicas were copied again; {outcome}")?
+            }
             0 => write!(f, "{table}: nothing was written; {outcome}")?,
             1 => write!(f, "{table}: {rows_written} {rows} written in 1 round; {outcome}")?,
             _ => write!(f, "{table}: {rows_written} {rows} written in {rounds} rounds; {outcome}")?,
         }
         for doubt in doubts {
-            write!(f, "\n  {doubt}")?;
+            f.write_str("\n  ")?;
+            doubt.fmt(f)?;
         }
 
         let time = |at: Timestamp| at.strftime("%Y-%m-%d %H:%M:%S%.f");
@@ -272,7 +306,7 @@ impl fmt::Display for RewriteOutcome {
             }
             Self::Short => "a replica is still short: see \"If a difference remains\" in docs/power-cuts.md",
             Self::SuspectStoredCounts => {
-                "its replicas differ, but no hour does: see \"False stored counts\" in docs/power-cuts.md"
+                "its replicas differ, but no hour does: see \"If a difference remains\" in docs/power-cuts.md"
             }
             Self::NotCompared => "not all of its replicas could be compared: run status --rows",
             Self::Unfinished => "it is unfinished",
@@ -284,6 +318,13 @@ impl fmt::Display for RewriteOutcome {
 impl fmt::Display for RewriteProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Waiting(cause) => write!(f, "waiting: {cause}"),
+            Self::Held(text) => f.write_str(text),
+            Self::Warning(warning) => warning.fmt(f),
+            Self::Copying { done, of } => write!(f, "copying empty replicas again: {done} of {of}"),
+            Self::Recounting => {
+                f.write_str("only the stored counts differ, so KWDB counts anew; that can take minutes")
+            }
             Self::Comparing { counted, of } => write!(f, "comparing rows: {counted} of {of} ranges"),
             Self::Searching(table) => write!(f, "{table}: comparing the values of its replicas"),
             Self::Writing { table, round, rows_written, rows_missing } => {

@@ -1,35 +1,50 @@
-//! Cures one table after another, and then compares the counts of those that have differed.
+//! Cures a few tables at a time, and then compares the counts of those that have differed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use futures_util::future::{BoxFuture, try_join_all};
+use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::comparison::rewrite::{Obstacle, Table, Window};
-use kwdb_scale_core::comparison::{Comparison, Effort};
+use kwdb_scale_core::comparison::{Comparison, Effort, ShortReplica};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::observe_tables;
+use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::rows::{ColumnRow, TableRow};
+use kwdb_scale_core::topology::{NodeId, RangeId};
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::{Instant, sleep};
 
 use super::Order;
 use super::cure::{Cure, Terms, Values};
 use super::last_minutes::{find_cuts, stated_cut};
 use super::outcome::{RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 use super::periods::Span;
+use super::recopy::Copier;
 use super::setting::RandomReplicas;
 use super::statements::{Sessions, Setback, Statements, Target, ranges_of};
 use super::survey::Nodes;
 use super::watch::Watch;
-use crate::access::session::{Part, Read};
+use crate::access::session::{Part, Read, TextRows};
 use crate::inspect::rows::{Counts, SeenTable};
 
 /// A search can miss an hour by chance, so a table whose counts still differ gets a second one.
 const PASSES: usize = 2;
+/// A node writes its files, and with them its stored counts, once a minute by default.
+const FLUSH_INTERVAL: Duration = Duration::from_mins(1);
+const RECOUNT_PAUSE: Duration = Duration::from_secs(10);
+/// The overwritten rows may not have been among those of a false count.
+const RECOUNTS: usize = 3;
 
 pub(super) struct Rounds {
     watch: Watch,
-    sessions: Sessions,
+    /// One for each table that is cured at the same time.
+    workers: Vec<Sessions>,
+    short: Vec<ShortReplica>,
     setting: RandomReplicas,
     window: Window,
     trusted: Option<Nodes>,
@@ -41,16 +56,23 @@ pub(super) struct Rounds {
 struct Tally {
     result: RewrittenTable,
     counts: Counts,
+    /// The replicas to copy again.
+    emptied: Vec<(RangeId, NodeId)>,
 }
 
 impl Rounds {
     pub(super) fn new(order: Order, progress: UnboundedSender<RewriteProgress>) -> Self {
-        let Order { seen, trusted, watch, sessions } = order;
-        let tally = |SeenTable { name, counts }| Tally { result: RewrittenTable::new(name), counts };
+        let Order { seen, trusted, watch, workers } = order;
+        let tally = |SeenTable { name, counts }| Tally {
+            result: RewrittenTable::new(name),
+            counts,
+            emptied: Vec::new(),
+        };
         Self {
             setting: RandomReplicas::new(&watch.ports, &watch.first),
             watch,
-            sessions,
+            workers,
+            short: seen.short,
             window: seen.window,
             trusted,
             stated_cut: seen.cut.map(stated_cut),
@@ -67,24 +89,23 @@ impl Rounds {
         let targets = self.read_targets().await?;
         let cuts = self.read_cuts().await?;
 
+        self.copy_emptied_replicas(&targets).await?;
         for pass in 1..=PASSES {
             if !self.tables.values().any(Tally::is_open) {
                 break;
             }
 
-            self.setting.switch_on(&self.watch.look().await?).await?;
-            for target in &targets {
-                self.cure_or_give_up(target, &cuts, pass == PASSES).await?;
-            }
+            self.setting.switch_on(&*self.watch.look().await?).await?;
+            self.cure_open_tables(&targets, &cuts, pass == PASSES).await?;
             self.setting.restore().await?;
             self.compare_counts(pass == PASSES).await?;
         }
-        Ok(())
+        self.correct_stored_counts(&targets).await
     }
 
     pub(super) async fn finish(mut self, obstacle: Option<Obstacle>) -> Rewritten {
         // This closes the connection of a statement that was cut short.
-        drop(self.sessions);
+        drop(self.workers);
         let failure = self.setting.restore().await.err();
 
         let unrestored = self.setting.statement_owed();
@@ -102,12 +123,17 @@ impl Rounds {
             tables,
             stopped_by: obstacle.or(failure).map(as_finding),
             unrestored,
-            has_restored_balancing: false,
+            ..Rewritten::default()
         }
     }
 
+    async fn read(&mut self, read: Read<'_>) -> Result<Result<TextRows, PortError>, Obstacle> {
+        let Some(sessions) = self.workers.first_mut() else { return Ok(Ok(Vec::new())) };
+        self.watch.during(sessions.main.session.read(read)).await
+    }
+
     async fn read_cuts(&mut self) -> Result<Vec<Span>, Obstacle> {
-        let rows = self.watch.during(self.sessions.main.session.read(Read::BalancingOffSince)).await?;
+        let rows = self.read(Read::BalancingOffSince).await?;
         let rows = rows.map_err(|error| Obstacle::unreadable(&error.chain()))?;
         let since = rows.into_iter().flatten().flatten().find_map(|time| time.parse().ok());
 
@@ -119,9 +145,8 @@ impl Rounds {
 
     async fn read_targets(&mut self) -> Result<Vec<Target>, Obstacle> {
         let mut definitions = Vec::new();
-        for id in self.tables.keys() {
-            definitions
-                .push(self.watch.during(self.sessions.main.session.read(Read::Definition(*id))).await?);
+        for id in Vec::from_iter(self.tables.keys().copied()) {
+            definitions.push(self.read(Read::Definition(id)).await?);
         }
         let columns = self.read_columns().await;
 
@@ -155,37 +180,154 @@ impl Rounds {
         columns
     }
 
-    async fn cure_or_give_up(
+    /// Lets the workers take the open tables in turn. A setback ends its table, and an obstacle ends all.
+    async fn for_open_tables<'a>(
+        &'a mut self,
+        targets: &'a [Target],
+        work: impl for<'t> Fn(Statements<'t>, &'t mut Tally) -> BoxFuture<'t, Result<(), Setback>>,
+    ) -> Result<(), Obstacle> {
+        let targets = BTreeMap::from_iter(targets.iter().map(|target| (target.id, target)));
+        let open = self.tables.iter_mut().filter(|(_, tally)| tally.is_open());
+        let queue =
+            Mutex::new(VecDeque::from_iter(open.filter_map(|(id, tally)| Some((*targets.get(id)?, tally)))));
+        let next_table = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+
+        let mut turns = Vec::new();
+        for sessions in &mut self.workers {
+            let (watch, work, next_table) = (&self.watch, &work, &next_table);
+            turns.push(async move {
+                while let Some((target, tally)) = next_table() {
+                    let result = work(Statements { watch, sessions, target }, tally).await;
+                    result.or_else(|setback| tally.note_setback(setback))?;
+                }
+                Ok(())
+            });
+        }
+        try_join_all(turns).await.map(drop)
+    }
+
+    async fn cure_open_tables(
         &mut self,
-        target: &Target,
+        targets: &[Target],
         cuts: &[Span],
         is_last_pass: bool,
     ) -> Result<(), Obstacle> {
-        let Some(tally) = self.tables.get_mut(&target.id) else { return Ok(()) };
-        if !tally.is_open() {
+        let terms = Arc::new(Terms {
+            cuts: cuts.to_vec(),
+            stated_cut: self.stated_cut.clone(),
+            trusted: self.trusted.clone(),
+        });
+        let progress = self.progress.clone();
+
+        self.for_open_tables(targets, move |statements, tally| {
+            let terms = terms.clone();
+            let progress = progress.clone();
+            Box::pin(async move {
+                let window = statements.target.window;
+                let do_counts_differ = tally.counts == Counts::Differ;
+                let cure =
+                    Cure { statements, result: &mut tally.result, progress: &progress, do_counts_differ };
+
+                let values = cure.run(&terms).await?;
+                tally.note_values(values, is_last_pass, window);
+                Ok(())
+            })
+        })
+        .await
+    }
+
+    /// A copy cannot keep to a window. The passes then compare its values, and write its rows if it has arrived short.
+    async fn copy_emptied_replicas(&mut self, targets: &[Target]) -> Result<(), Obstacle> {
+        let Some(trusted) = self.trusted.clone() else { return Ok(()) };
+        if self.short.is_empty() || self.window != Part::ALL.window {
             return Ok(());
         }
 
-        let terms = Terms {
-            cuts,
-            stated_cut: self.stated_cut.as_ref(),
-            trusted: self.trusted.as_ref(),
-            do_counts_differ: tally.counts == Counts::Differ,
-        };
-        let statements = Statements { watch: &self.watch, sessions: &mut self.sessions, target };
-        let cure = Cure { statements, result: &mut tally.result, progress: &self.progress };
+        let terms = Arc::new((std::mem::take(&mut self.short), trusted));
+        self.setting.switch_on(&*self.watch.look().await?).await?;
+        self.for_open_tables(targets, move |mut statements, tally| {
+            let terms = terms.clone();
+            Box::pin(async move {
+                let (short, trusted) = &*terms;
+                match statements.find_emptied(short, trusted).await {
+                    Ok(emptied) => tally.emptied = emptied,
+                    // Its pass repeats a statement that has failed.
+                    Err(Setback::Error(_)) => {}
+                    Err(setback) => return Err(setback),
+                }
+                Ok(())
+            })
+        })
+        .await?;
+        // A query could read a new replica while it is still empty.
+        self.setting.restore().await?;
 
-        match cure.run(terms).await {
-            Ok(values) => tally.note_values(values, is_last_pass, self.window),
-            Err(Setback::Obstacle(obstacle)) => return Err(obstacle),
-            Err(Setback::Altered) => tally.give_up("it was altered or dropped meanwhile".to_owned()),
-            Err(Setback::Unwritable(why)) => tally.give_up(why),
-            Err(Setback::ReaderUnknown) => tally.result.outcome = RewriteOutcome::ReaderUnknown,
-            Err(Setback::Error(error)) => {
-                tally.give_up(format!("its statements keep failing: {}", error.chain()))
+        let of = self.tables.values().map(|tally| tally.emptied.len()).sum();
+        let copier = Copier::new(&self.watch).await?;
+        let mut done = 0;
+        for tally in self.tables.values_mut() {
+            for (range, node) in std::mem::take(&mut tally.emptied) {
+                let _ = self.progress.send(RewriteProgress::Copying { done, of });
+                tally.result.replicas_copied += usize::from(copier.copy_again(range, node).await?);
+                done += 1;
+            }
+            if tally.result.replicas_copied > 0 {
+                tally.counts = Counts::Unknown;
             }
         }
         Ok(())
+    }
+
+    /// A power cut can falsify the number of rows that KWDB stores for each device and partition.
+    async fn correct_stored_counts(&mut self, targets: &[Target]) -> Result<(), Obstacle> {
+        let suspects = self
+            .tables
+            .iter()
+            .filter(|(_, tally)| tally.result.outcome == RewriteOutcome::SuspectStoredCounts);
+        let suspects = BTreeSet::from_iter(suspects.map(|(id, _)| *id));
+
+        for _ in 0..RECOUNTS {
+            self.change_outcomes(
+                &suspects,
+                &RewriteOutcome::SuspectStoredCounts,
+                &RewriteOutcome::Unfinished,
+            );
+            // The newest rows of a writer are in no stored count yet.
+            let flushed =
+                self.watch.ports.clock.now().saturating_sub(FLUSH_INTERVAL).unwrap_or(Timestamp::MIN);
+            self.for_open_tables(targets, move |mut statements, tally| {
+                Box::pin(async move {
+                    tally.result.was_recounted |= statements.overwrite_newest_rows(flushed).await? > 0;
+                    if !tally.result.was_recounted {
+                        tally.result.outcome = RewriteOutcome::SuspectStoredCounts;
+                    }
+                    Ok(())
+                })
+            })
+            .await?;
+
+            let began = Instant::now();
+            while self.tables.values().any(Tally::is_open) && began.elapsed() < FLUSH_INTERVAL + RECOUNT_PAUSE
+            {
+                let _ = self.progress.send(RewriteProgress::Recounting);
+                self.watch.during(sleep(RECOUNT_PAUSE)).await?;
+                self.compare_counts(false).await?;
+            }
+            self.change_outcomes(
+                &suspects,
+                &RewriteOutcome::Unfinished,
+                &RewriteOutcome::SuspectStoredCounts,
+            );
+        }
+        Ok(())
+    }
+
+    fn change_outcomes(&mut self, tables: &BTreeSet<u64>, from: &RewriteOutcome, to: &RewriteOutcome) {
+        for (id, tally) in &mut self.tables {
+            if tables.contains(id) && tally.result.outcome == *from {
+                tally.result.outcome = to.clone();
+            }
+        }
     }
 
     async fn compare_counts(&mut self, is_last_pass: bool) -> Result<(), Obstacle> {
@@ -217,6 +359,17 @@ impl Tally {
 
     fn give_up(&mut self, why: String) {
         self.result.outcome = RewriteOutcome::Failed(why);
+    }
+
+    fn note_setback(&mut self, setback: Setback) -> Result<(), Obstacle> {
+        match setback {
+            Setback::Obstacle(obstacle) => return Err(obstacle),
+            Setback::Altered => self.give_up("it was altered or dropped meanwhile".to_owned()),
+            Setback::Unwritable(why) => self.give_up(why),
+            Setback::ReaderUnknown => self.result.outcome = RewriteOutcome::ReaderUnknown,
+            Setback::Error(error) => self.give_up(format!("its statements keep failing: {}", error.chain())),
+        }
+        Ok(())
     }
 
     /// Leaves the table open if its counts must be compared.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::comparison::rewrite::{Obstacle, Source, Table, Window};
+use kwdb_scale_core::comparison::rewrite::{Obstacle, Source, Table, Window, has_write_history};
 use kwdb_scale_core::comparison::series_ranges;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
@@ -110,8 +110,35 @@ impl Statements<'_> {
         Layout(ranges_of(observation, self.target.id).map(voters).collect())
     }
 
-    async fn read(&mut self, read: Read<'_>) -> Result<TextRows, Setback> {
+    pub(super) async fn read(&mut self, read: Read<'_>) -> Result<TextRows, Setback> {
         Ok(self.watch.during(self.sessions.main.session.read(read)).await??)
+    }
+
+    pub(super) fn has_history(&self) -> bool {
+        has_write_history(&self.watch.first)
+    }
+
+    /// So many reads miss a given replica with a chance of 0.15 %.
+    pub(super) fn reads_to_see_all(&self) -> usize {
+        if self.layout().most_replicas() > 3 { 30 } else { 16 }
+    }
+
+    /// Returns the hours in which the replicas differ in what was `written` then.
+    pub(super) async fn find_uneven_writes(&mut self, written: &Span) -> Result<Vec<Span>, Setback> {
+        self.must_be_safe().await?;
+        let target = self.target;
+        let periods =
+            self.count_periods(Read::WritesByHour(&target.table, written), self.reads_to_see_all()).await?;
+        Ok(periods.differing(SignedDuration::from_hours(1)).into_iter().map(|slice| slice.span).collect())
+    }
+
+    /// Makes KWDB count the rows anew, from its next flush on.
+    pub(super) async fn overwrite_newest_rows(&mut self, before: Timestamp) -> Result<u64, Setback> {
+        self.watch.begin_writing();
+        self.watch.look().await?;
+
+        let table = self.target.table.within(self.target.window).within(..before);
+        Ok(self.watch.during(self.sessions.main.session.write(Write::Recount(&table))).await??)
     }
 
     /// Returns the time of the newest row before `end` that random replicas have.
@@ -123,9 +150,7 @@ impl Statements<'_> {
 
     /// Returns the slices whose counts differ between replicas, and adds the hours that have no name.
     pub(super) async fn find_slices(&mut self, unnamed: &mut BTreeSet<String>) -> Result<Vec<Span>, Setback> {
-        // These reads miss a short replica with a chance of 0.15 %.
-        let reads = if self.layout().most_replicas() > 3 { 30 } else { 16 };
-
+        let reads = self.reads_to_see_all();
         let table = self.target.table.within(self.target.window);
 
         let mut slices = Vec::new();
@@ -133,7 +158,7 @@ impl Statements<'_> {
         for length in LENGTHS {
             for part in std::mem::take(&mut too_large) {
                 self.must_be_safe().await?;
-                let periods = self.count_periods(&table, &part, length, reads).await?;
+                let periods = self.count_periods(Read::CountsByPeriod(&table, &part, length), reads).await?;
                 unnamed.extend(periods.differing_unnamed().map(str::to_owned));
 
                 for slice in periods.differing(length) {
@@ -150,22 +175,17 @@ impl Statements<'_> {
 
     pub(super) async fn split_into_slices(&mut self, span: &Span) -> Result<Vec<Span>, Setback> {
         let target = self.target;
+        let part = Part::within(span.clone());
         let periods = self
-            .count_periods(&target.table, &Part::within(span.clone()), SignedDuration::from_secs(1), 1)
+            .count_periods(Read::CountsByPeriod(&target.table, &part, SignedDuration::from_secs(1)), 1)
             .await?;
         Ok(periods.split(span))
     }
 
-    async fn count_periods(
-        &mut self,
-        table: &Table,
-        part: &Part,
-        length: SignedDuration,
-        reads: usize,
-    ) -> Result<Periods, Setback> {
+    async fn count_periods(&mut self, read: Read<'_>, reads: usize) -> Result<Periods, Setback> {
         let mut periods = Periods::default();
         for _ in 0..reads {
-            let rows = self.read(Read::CountsByPeriod(table, part, length)).await?;
+            let rows = self.read(read).await?;
             periods.add_read(&rows).ok_or_else(malformed)?;
         }
         Ok(periods)
@@ -244,7 +264,7 @@ impl Statements<'_> {
         Ok(self.watch.during(session.write(write)).await?)
     }
 
-    async fn must_be_safe(&mut self) -> Result<Layout, Setback> {
+    pub(super) async fn must_be_safe(&mut self) -> Result<Layout, Setback> {
         let Target { id, definition, .. } = self.target;
         let now = self.watch.look().await?;
         must_be_on(&now)?;
@@ -264,6 +284,6 @@ pub(super) fn ranges_of(observation: &Observation, table: u64) -> impl Iterator<
     series_ranges(observation).filter(move |range| range.table_id == Some(table))
 }
 
-fn malformed() -> PortError {
+pub(super) fn malformed() -> PortError {
     PortError::new(PortErrorKind::Malformed, "the server's answer has an unexpected form")
 }

@@ -116,6 +116,10 @@ impl<K: Ord, V: PartialEq> Survey<K, V> {
         self.readers.values().flatten().flatten().any(|reader| *reader != node)
     }
 
+    pub(super) fn values(&self) -> impl Iterator<Item = (NodeId, &V)> {
+        self.cells.values().flat_map(|cell| &cell.values).map(|(node, value)| (*node, value))
+    }
+
     /// Returns the values that differ between replicas, or that some replica lacks.
     pub(super) fn take_uneven(&mut self) -> BTreeMap<(String, K), ByNode<V>> {
         let cells = std::mem::take(&mut self.cells).into_iter().map(|(key, cell)| (key, cell.values));

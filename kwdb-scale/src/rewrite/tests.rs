@@ -1,6 +1,8 @@
 //! Rewrites on a simulated cluster, whose session and settings fail or hang at a chosen call.
 
+mod evidence;
 mod replicas;
+mod site;
 mod values;
 
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -139,10 +141,14 @@ impl Plant {
         let order = cluster.prepare_rewrite(seen).await?;
         let script =
             |Gateway { node, session }| Gateway { node, session: Box::new(Scripted(self.clone(), session)) };
-        let Sessions { main, others } = order.sessions;
+        let script_all = |Sessions { main, others }| Sessions {
+            main: script(main),
+            others: others.into_iter().map(script).collect(),
+        };
 
-        let sessions = Sessions { main: script(main), others: others.into_iter().map(script).collect() };
-        cluster.rewrite_in_task(Order { sessions, ..order }, &mut |_| {}).await
+        // One table at a time, so that a fault comes at a known call.
+        let workers = order.workers.into_iter().take(1).map(script_all).collect();
+        cluster.rewrite_in_task(Order { workers, ..order }, &mut |_| {}).await
     }
 
     async fn compare_and_rewrite(&self) -> Rewritten {

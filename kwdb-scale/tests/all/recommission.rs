@@ -138,6 +138,13 @@ async fn node_that_was_removed_as_gone_returns_only_as_a_new_one() {
 
     let recommission = Recommission::plan(&cluster, ["n4"]).await.unwrap();
     assert!(recommission.warnings().iter().any(|warning| warning.kind == WarningKind::NodeWasGone));
+    let is_refused = |error| matches!(error, kwdb_scale::Error::Refused(refusal) if refusal.findings[0].check == "node-was-gone");
+    assert!(is_refused(recommission.run().await.unwrap_err()));
+    assert!(is_refused(cluster.recommission(&[NodeId(4)]).await.unwrap_err()));
+
+    let other_world = Cluster::simulated(&world.fork());
+    let accepted = Recommission::plan(&other_world, ["n4"]).await.unwrap().accept_node_was_gone();
+    accepted.run().await.unwrap();
 
     let refusal = cluster.plan(Change::add(["n4"])).await.unwrap_err();
     assert!(refusal.to_string().contains("--wipe-old-data"), "{refusal}");

@@ -315,7 +315,9 @@ async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died
     let plan = cluster.plan_within(Change::replace(["n4"], ["n5"]).gone(), PATIENCE).await.unwrap();
     assert!(warns_of_streams(&plan));
 
-    let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    let repair = cluster.start(plan).await.unwrap();
+    let report = repair.wait().await.unwrap().to_string();
+    assert_eq!(repair.ledger().ended_streams().len(), 1);
 
     // The report counts back from the expiry of n4's liveness record, so its margin to the death is inexact.
     let margin = died.duration_since(rows_missing_since(&report));

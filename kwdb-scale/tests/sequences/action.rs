@@ -181,7 +181,7 @@ pub(crate) enum Fault {
     /// A new machine stops answering for good, with its node if it has one.
     HostIsLost(Host),
     Returns(NodeId),
-    /// The time-series replicas of the node lose their rows.
+    /// The node loses its power and the rows of its time-series replicas, and is back at once.
     LosesRows(NodeId),
     /// A person writes the time-series rows again.
     RowsAreRewritten,
@@ -306,7 +306,9 @@ impl Goal {
             Self::Replace(nodes, _) => Change::replace(nodes.clone(), hosts),
             Self::Members(_) => Change::members(hosts),
         };
-        flags.iter().fold(change.await_balance(false), |change, flag| flag.add_to(change))
+        flags
+            .iter()
+            .fold(change.await_balance(false).accept("uncounted-copies"), |change, flag| flag.add_to(change))
     }
 }
 

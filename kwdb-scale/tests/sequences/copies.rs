@@ -9,7 +9,7 @@ use crate::nodes::Node;
 use crate::outcomes::Outcome;
 use crate::probe::Probe;
 
-/// The short replicas that the model has shown during the current run. A power cut clears them.
+/// The short replicas that the model has shown during the current run. After a power cut, invariant 24 takes over.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     /// The ranges without a complete replica, if no other replica was short when the run began.

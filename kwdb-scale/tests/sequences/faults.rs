@@ -63,7 +63,7 @@ impl Scene {
                 self.lose(id);
             }
             Fault::HostIsLost(host) => self.lose_host(host),
-            Fault::LosesRows(id) => self.probe.lose_rows(id),
+            Fault::LosesRows(id) => self.cut_power(id),
             Fault::RowsAreRewritten => self.probe.rewrite_rows(),
             Fault::Returns(id) => self.restart(id),
             Fault::HookFails(hook) => self.probe.record().failing_hook = Some(hook),
@@ -89,6 +89,16 @@ impl Scene {
             let mut model = self.world.cluster();
             model.stop_node(&address) && model.kill_node(&address)
         });
+    }
+
+    fn cut_power(&self, id: NodeId) {
+        self.kill(id);
+        self.probe.lose_rows(id);
+        self.restart(id);
+
+        // Beside a dead member, the cluster answers nobody until this one is back.
+        let downtime = if self.ids(|node| node.is_dead() && node.id != id).is_empty() { 2 } else { 15 };
+        self.world.advance(Duration::from_secs(downtime));
     }
 
     fn run_job(&self, length: Duration) {

@@ -19,6 +19,7 @@ impl Probe {
         self.track(id, entry);
         self.check_rows_after_resume(entry);
         self.check_copies(entry);
+        self.check_power_cut(entry);
 
         if matches!(
             entry,

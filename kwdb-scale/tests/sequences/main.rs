@@ -35,6 +35,8 @@
 //!     counted, or takes the last complete replica of a range (`copies.rs`).
 //! 22. A wipe is allowed only for a removed node, and only with what the caller has accepted (`wipes.rs`).
 //! 23. Unless that risk was accepted, we stop no node that runs the job of a pipe (`pipes.rs`).
+//! 24. Once an operation has seen the restart after a power cut, no range loses its last complete replica, unless that
+//!     risk was accepted (`power_cuts.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -72,6 +74,7 @@ mod outage;
 mod outcomes;
 mod pipes;
 mod ports;
+mod power_cuts;
 mod probe;
 mod promise;
 mod random;

@@ -46,6 +46,7 @@ outcomes![
     NewNodeRestarted,
     ShortReplicaReported,
     RowsRewritten,
+    DataHeld,
     ShortCopyCured,
     RepairLeftUnproven,
     WipeAllowed,

@@ -24,6 +24,7 @@ use crate::excuses::Excuses;
 use crate::network::Network;
 use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
 use crate::outcomes::Outcome;
+use crate::power_cuts::PowerCut;
 use crate::promise::Promise;
 use crate::repairs::Repairs;
 use crate::settings::{Settings, Term};
@@ -100,6 +101,7 @@ pub(crate) struct Record {
     /// The last time at which a node lost rows.
     pub(crate) rows_lost_at: Option<Timestamp>,
     pub(crate) copies: Copies,
+    pub(crate) power_cut: PowerCut,
     /// The time of a resume that has neither marked nor started a node yet.
     pub(crate) resumed_at: Option<Timestamp>,
     pub(crate) outcomes: Vec<Outcome>,

@@ -9,6 +9,7 @@ use kwdb_scale::{End, NodeId, WarningKind};
 
 use crate::action::{Feature, Flag};
 use crate::outcomes::Outcome;
+use crate::power_cuts::PowerCut;
 use crate::probe::{Probe, Tracked};
 
 /// A loss that is younger may have come after the counts.
@@ -23,6 +24,7 @@ impl Probe {
     pub(crate) fn lose_rows(&self, node: NodeId) {
         self.world.cluster().lose_rows(node);
         self.record().copies.forget_run();
+        self.record().power_cut = PowerCut::Unseen { watched_since: self.world.now() };
         self.record().rows_lost_at = Some(self.world.now());
     }
 

@@ -80,7 +80,7 @@ pub(crate) enum Command {
         /// deploy.sh.
         #[arg(long)]
         deploy: bool,
-        /// Also compare the rows of all time-series replicas, for after a power cut. Exits with 5 if one is
+        /// Also compare the rows of all time-series replicas. Exits with 5 if one is
         /// short, and with 3 if some were not compared.
         #[arg(long)]
         rows: bool,
@@ -97,10 +97,18 @@ pub(crate) enum Command {
     },
     /// Restore the time-series rows that replicas lack after a power cut.
     ///
-    /// It shows the tables and the risks, and asks. It compares values, and writes only what looks like a lost insert.
-    /// Exits with 0 if all replicas are equal afterwards, with 5 if a difference needs a person, and with 3 if it
-    /// cannot begin or some were not compared.
+    /// Start it before the nodes. It switches time-series balancing off, holds an unfinished operation still, waits for all
+    /// members, compares, asks, writes what the cut has lost, and restores balancing. Exits with 0 if all replicas are
+    /// equal afterwards, with 5 if a difference needs a person, and with 3 if it cannot begin or some were not compared.
+    /// Balancing then stays off until the next run.
     RewriteRows {
+        /// How long to wait for the cluster and all its members.
+        #[arg(long, value_name = "DURATION", value_parser = wait, allow_hyphen_values = true, default_value = "15m")]
+        wait: SignedDuration,
+        /// Before KWDB V3.3.0: accept that rows come back whose DELETE the cut has lost. A yes to the question does that
+        /// too, and --yes does not.
+        #[arg(long, value_name = "RISK", value_parser = ["lost-deletes"])]
+        accept: Option<String>,
         /// Do not ask.
         #[arg(short, long)]
         yes: bool,
@@ -276,6 +284,9 @@ pub(crate) struct RecommissionArgs {
     /// Node ids or host names.
     #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
     pub(crate) nodes: Vec<String>,
+    /// Keep a node that was removed with --gone, although its store is out of date and may be damaged.
+    #[arg(long, value_name = "RISK", value_parser = ["node-was-gone"])]
+    pub(crate) accept: Option<String>,
     /// The directory of journals. The default is kwscale-journal beside cluster.toml.
     #[arg(long, value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,

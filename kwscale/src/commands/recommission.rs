@@ -23,6 +23,9 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         Ok(recommission) => recommission,
         Err(refusal) => return Err(explain_refusal(global, &cluster, refusal).await),
     };
+    if args.accept.is_some() {
+        recommission = recommission.accept_node_was_gone();
+    }
     for warning in recommission.warnings() {
         ui.say(warning);
     }

@@ -26,6 +26,11 @@ pub(crate) fn window(from: Option<Timestamp>, to: Option<Timestamp>) -> Result<W
 }
 
 pub(super) async fn compare(ui: &Ui, cluster: &Cluster, window: Window) -> Result<RowStatus, Failure> {
+    say_window(ui, window);
+    Ok(cluster.compare_rows_with_window(window, report_progress(ui)).await?)
+}
+
+pub(super) fn say_window(ui: &Ui, window: Window) {
     if window != (Bound::Unbounded, Bound::Unbounded) {
         ui.say(format_args!(
             "window: from {} until {}; a time without a zone is read in this machine's, which may not be the cluster's",
@@ -33,7 +38,6 @@ pub(super) async fn compare(ui: &Ui, cluster: &Cluster, window: Window) -> Resul
             describe_bound(window.1, "the last row")
         ));
     }
-    Ok(cluster.compare_rows_with_window(window, report_progress(ui)).await?)
 }
 
 fn describe_bound(bound: Bound<Timestamp>, if_open: &str) -> String {

@@ -130,7 +130,7 @@ async fn explain_outage(ui: &Ui, cluster: &Cluster, error: Error) -> Failure {
         failure.message =
             "the cluster cannot be read; start nodes as this report says, without waiting for each, and try again \
              in a minute; if a node exits at each start, read logs/kwbase.log in its store, and \"A node exits at each \
-             start\" in docs/failures.md; if the power has failed, go on with docs/power-cuts.md"
+             start\" in docs/failures.md; if the power has failed, first start kwscale rewrite-rows, as docs/power-cuts.md says"
                 .to_owned();
     }
     if ui.json() {

@@ -113,7 +113,7 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
 
 pub(crate) fn exit_of_operation(ledger: &Ledger, end: &End) -> Exit {
     match end {
-        End::Done(_) if ledger.are_rows_unproven() => Exit::NeedsPerson,
+        End::Done(_) if ledger.are_rows_unproven() || !ledger.ended_streams().is_empty() => Exit::NeedsPerson,
         // A script would resume it, and each further mark can cost live replicas.
         End::Stopped(_) if ledger.has_guard_given_up() => Exit::NeedsPerson,
         _ => exit_without_journal(end),
@@ -176,6 +176,9 @@ impl Ending<'_> {
         match self.end {
             End::Done(_) if self.ledger.are_rows_unproven() => {
                 format!("done{}, but the rows need a person: {}{members}\n", took("in"), self.goal)
+            }
+            End::Done(_) if !self.ledger.ended_streams().is_empty() => {
+                format!("done{}, but the streams need a person: {}{members}\n", took("in"), self.goal)
             }
             End::Done(_) => format!("done{}: {}{members}\n", took("in"), self.goal),
             End::Undone(_) => format!("undone{}: {}\n", took("in"), self.goal),

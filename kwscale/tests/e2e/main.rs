@@ -252,16 +252,6 @@ const SLOW: &[Entry] = &[
         neighbours::more_controllers_than_connections_share_a_server,
         NO_CLUSTER,
     ),
-    sim_only(
-        "power_cut_recount_names_its_setting",
-        power_cut::script::recount_names_the_setting_that_it_cannot_restore,
-        NO_CLUSTER,
-    ),
-    sim_only(
-        "power_cut_recount_needs_equal_replicas",
-        power_cut::script::recount_overwrites_only_equal_replicas,
-        NO_CLUSTER,
-    ),
     both(
         "power_cut_interrupted_rewrite_restores_its_setting",
         power_cut::interrupted_rewrite_restores_its_setting,

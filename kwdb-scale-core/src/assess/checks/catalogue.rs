@@ -36,6 +36,11 @@ static RISKS: &[Risk] = &[
         harm: "a time-series range can lose all replicas that have been counted",
         lowers: &[AT_ONCE_CHECK],
     },
+    Risk {
+        name: replica_rows::UNCOUNTED_COPIES.name,
+        harm: "a copy that arrives short after the end goes unnoticed",
+        lowers: &[replica_rows::UNCOUNTED_COPIES.name],
+    },
     Risk { name: "random-replicas", harm: "queries may read empty replicas", lowers: &["random-replicas"] },
     Risk {
         name: "ts-duplicates",
@@ -142,6 +147,7 @@ static CATALOGUE: &[Check] = &[
     replica_rows::RANDOM_REPLICAS,
     replica_rows::ROWS_COMPARED,
     replica_rows::ROWS_ALL_COMPARED,
+    replica_rows::UNCOUNTED_COPIES,
     streams::STREAMS,
     streams::STREAMS_IGNORED,
     // New hosts.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::settings::is_off;
 use super::{Cause, Check, InRepair, Input, Problem, Severities, When, balances_series, truncated_list};
 use crate::assess::{Context, Membership, Remedy, Severity};
 use crate::comparison::{
@@ -16,7 +17,7 @@ use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::observation::health::range_health;
 use crate::policy::{DEDUP_RULE, FOLLOWER_READS, MIN_MEMBERS, RANGE_CACHE, TS_REBALANCE, is_default};
-use crate::request::SHORT_REPLICAS_RISK;
+use crate::request::{Options, Redistribution, SHORT_REPLICAS_RISK};
 use crate::topology::{NodeClass, NodeId, StartMode, format_node_ids};
 use crate::words::about;
 
@@ -235,6 +236,29 @@ fn find_crashes(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
+pub(super) const UNCOUNTED_COPIES: Check = Check {
+    name: "uncounted-copies",
+    what: "a change that adds nodes waits for the time-series ranges that move to them, and so counts their copies",
+    source: "a second copy can empty a new replica (raft_snapshot_queue.go)",
+    severities: Severities::for_changes(Severity::Refuse),
+    repair: InRepair::Warns,
+    when: &[When::Plan, When::Start],
+    run: find_uncounted_copies,
+    ..Check::DEFAULT
+};
+
+fn find_uncounted_copies(cx: &Context<'_>) -> Vec<Problem> {
+    let Options { await_balance, redistribution, .. } = cx.request.options;
+    let stays_off = redistribution == Redistribution::Off || is_off(cx, TS_REBALANCE);
+    if await_balance || cx.change.add.is_empty() || !comparison::can_compare(cx.obs) || stays_off {
+        return Vec::new();
+    }
+
+    let message = "without the wait for balance, time-series ranges move after the end, and nobody counts their \
+                   copies, which can arrive short";
+    vec![Problem::new(message).cure("leave out --no-await-balance")]
+}
+
 pub(super) const FOLLOWER_READS_CHECK: Check = Check {
     name: "follower-reads",
     what: "in `status`: the setting with which rows are rewritten is not left on",
@@ -285,12 +309,12 @@ pub(crate) fn advise_rewrite(obs: &Observation) -> Option<String> {
     }
 
     let mut advice = format!(
-        "rewrite the rows, which copies them from the replicas that have them, and keep {TS_REBALANCE} false until \
-         then: kwscale rewrite-rows does that"
+        "run kwscale rewrite-rows, which keeps {TS_REBALANCE} false while it copies the rows from the replicas that \
+         have them"
     );
     if may_cache_ranges(obs) {
         advice.push_str(&format!(
-            " once {RANGE_CACHE} is false, because its statements crash nodes while it is true"
+            "; first set {RANGE_CACHE} to false, because its statements crash nodes while that is true"
         ));
     }
     Some(advice)

@@ -13,7 +13,10 @@ use std::ops::Bound;
 
 use jiff::Timestamp;
 
-pub use self::obstacles::{Obstacle, find_obstacle_to_reads, find_obstacle_to_writes, queries_for_obstacles};
+pub use self::obstacles::{
+    Obstacle, find_absent_members, find_copy, find_obstacle_to_reads, find_obstacle_to_writes,
+    queries_for_obstacles,
+};
 pub use self::table::{SESSION, Source, Table};
 use crate::fact::Fact;
 use crate::observation::Observation;
@@ -36,6 +39,11 @@ pub(crate) enum NoRewrite {
 /// Returns `false` for a release whose queries read only lease holders.
 pub fn can_read_any_replica(obs: &Observation) -> bool {
     obs.capabilities().has(Feature::AnyReplicaReads)
+}
+
+/// Returns `true` for a release whose servers show deletions, and the time of each write.
+pub fn has_write_history(obs: &Observation) -> bool {
+    obs.capabilities().has(Feature::WriteHistory)
 }
 
 /// Returns `true` unless an insert would double the row that it is meant to overwrite.

@@ -6,7 +6,7 @@ use crate::fact::Fact;
 use crate::observation::{Observation, full_survey};
 use crate::policy::{RANGE_CACHE, TS_REBALANCE};
 use crate::rows::Query;
-use crate::topology::{NodeClass, NodeId};
+use crate::topology::{NodeClass, NodeId, format_node_ids};
 
 /// A reason why no row may be written now.
 #[derive(Debug)]
@@ -66,20 +66,17 @@ pub fn find_obstacle_to_reads(first: &Observation, now: &Observation) -> Option<
             cure: format!("SET CLUSTER SETTING {RANGE_CACHE} = false;"),
         });
     }
-    if let Some(node) = find_absent_member(first, now) {
-        return Some(Obstacle {
-            check: "rewrite-members",
-            message: format!("{node} is not up, and may have rows that the others lack"),
-            cure: "follow the advice of status, and try again".to_owned(),
-        });
-    }
+    find_absent_members(first, now).or_else(|| find_copy(now))
+}
 
+/// Returns an obstacle if a replica is being copied.
+pub fn find_copy(now: &Observation) -> Option<Obstacle> {
     // A scan can read a learner, which is empty.
     let moving = series_ranges(now).find(|range| !range.learners.is_empty())?;
     Some(Obstacle {
         check: "rewrite-moves",
         message: format!("a replica of {} ({}) is being copied", moving.range_id, moving.label()),
-        cure: "try again when no replica moves; pause an operation whose nodes are marked".to_owned(),
+        cure: "try again when no replica moves; first recommission a node that was marked by hand".to_owned(),
     })
 }
 
@@ -94,12 +91,20 @@ pub fn find_obstacle_to_writes(now: &Observation) -> Option<Obstacle> {
     Some(Obstacle {
         check: "rewrite-balancing",
         message: "time-series balancing is on, and no replica may move during a rewrite".to_owned(),
-        cure: format!("SET CLUSTER SETTING {TS_REBALANCE} = false;"),
+        cure: format!("use Cluster::cure_rows or kwscale rewrite-rows, which set {TS_REBALANCE} = false"),
     })
 }
 
-fn find_absent_member(first: &Observation, now: &Observation) -> Option<NodeId> {
+/// Returns an obstacle if a node that may have replicas is not up `now`.
+pub fn find_absent_members(first: &Observation, now: &Observation) -> Option<Obstacle> {
     let members = first.nodes.values().filter(|node| node.class != NodeClass::Removed && !node.is_drained());
     let is_up = |id: &NodeId| now.nodes.get(id).is_some_and(|node| node.is_healthy() == Fact::Known(true));
-    members.map(|node| node.id).find(|id| !is_up(id))
+    let absent = Vec::from_iter(members.map(|node| node.id).filter(|id| !is_up(id)));
+
+    let are = if absent.len() == 1 { "is" } else { "are" };
+    (!absent.is_empty()).then(|| Obstacle {
+        check: "rewrite-members",
+        message: format!("{} {are} not up, and may have rows that the others lack", format_node_ids(&absent)),
+        cure: "follow the advice of status, and try again".to_owned(),
+    })
 }

@@ -3,11 +3,12 @@
 pub(super) mod canceller;
 mod comparison;
 pub(super) mod driver;
+pub(super) mod holds;
 mod hooks;
 pub(super) mod launch;
 pub(super) mod leftovers;
 pub(super) mod operation;
 mod perform;
 mod recorder;
-pub(super) mod settings;
+mod settings;
 mod watch;

@@ -131,6 +131,7 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
 
     looked.hosts = inspect_hosts(ports, look).await;
     looked.processes = inspect_processes(ports, look).await;
+    looked.shutdowns = find_shutdowns(ports, look).await;
     looked.ready = probe_readiness(ports, look).await;
     looked.certificates = inspect_certificates(ports, look).await;
     looked.begun = find_running_actions(ports, look).await;
@@ -257,6 +258,18 @@ async fn inspect_processes(ports: &Ports, look: &Look) -> BTreeMap<NodeId, Proce
         (target.node, state.unwrap_or(ProcessState::Unknown))
     });
     join_all(inspections).await.into_iter().collect()
+}
+
+async fn find_shutdowns(ports: &Ports, look: &Look) -> BTreeMap<NodeId, bool> {
+    // Data may be moving from a short replica meanwhile.
+    const PATIENCE: SignedDuration = SignedDuration::from_secs(5);
+
+    let questions = look.shutdowns.iter().map(|(node, address, started_at)| async move {
+        let search = ports.lifecycle.was_asked_to_stop(address, *started_at);
+        let answer = read_within(&*ports.clock, PATIENCE, "the search for a signal", search).await;
+        (*node, answer.unwrap_or(false))
+    });
+    join_all(questions).await.into_iter().collect()
 }
 
 async fn probe_readiness(ports: &Ports, look: &Look) -> BTreeMap<Address, Fact<Option<Readiness>>> {

@@ -1,21 +1,8 @@
 //! Restores cluster settings.
 
 use crate::journal::Ledger;
-use crate::policy::TS_REBALANCE;
 use crate::ports::{PortError, PortErrorKind, SettingsControl};
 use crate::topology::Address;
-
-/// Gives the balancing that an operation [holds](Ledger::held_balancing) its first value.
-pub async fn restore_held_balancing(
-    ledger: &Ledger,
-    settings: &dyn SettingsControl,
-    via: &Address,
-) -> Result<(), PortError> {
-    match ledger.held_balancing().and_then(|saved| saved.old) {
-        Some(value) => restore(ledger, settings, via, TS_REBALANCE, &value).await,
-        None => Ok(()),
-    }
-}
 
 /// Resets a setting that followed its default before the operation, and sets any other to `value`.
 pub(super) async fn restore(
@@ -25,7 +12,12 @@ pub(super) async fn restore(
     name: &str,
     value: &str,
 ) -> Result<(), PortError> {
-    if ledger.stored.get(name) == Some(&None) {
+    // The row of a setting cannot be read while its range is unavailable.
+    let had_no_row = match ledger.stored.get(name) {
+        Some(stored) => stored.is_none(),
+        None => ledger.plan.is_default(name, value),
+    };
+    if had_no_row {
         match settings.reset(via, name).await {
             Err(error) if error.kind() == PortErrorKind::Unsupported => {}
             result => return result,

@@ -150,14 +150,17 @@ impl Transition<'_> {
     pub(super) fn begin(&mut self, stage: Stage) {
         self.state.enter(stage, self.at);
 
-        if stage == Stage::Step && self.state.current_step().is_some() {
-            // First journal the settings of older operations that are now this one's to restore. Balancing then
-            // waits for a proof that follows those records.
+        // First journal the settings of older operations that are now this one's to restore. Balancing then waits for a
+        // proof that follows those records.
+        let begins_step = stage == Stage::Step && self.state.current_step().is_some();
+        if begins_step || stage == Stage::Rows(Occasion::Hold) {
             for record in self.state.others.take_inheritance() {
                 self.record(record);
                 self.state.comparisons.outdate_proof();
             }
+        }
 
+        if begins_step {
             let ledger = &self.state.ledger;
             self.notify(Progress::StepStarted {
                 step: ledger.cursor + 1,
@@ -288,7 +291,7 @@ impl Transition<'_> {
 
         // An undo begins with a recommission, so it takes the place of the guard.
         let yields_or_marks = matches!(verdict, Verdict::Yield(_) | Verdict::Act(Act::Mark { .. }));
-        let may_begin_undo = may_leave || is_stop || yields_or_marks;
+        let may_begin_undo = may_leave || is_stop || yields_or_marks || self.state.ledger.is_data_held();
         if self.state.is_undo_pending() && may_begin_undo {
             self.state.requests.cancel_unsent();
             return self.begin(Stage::Undo);
@@ -332,8 +335,9 @@ impl Transition<'_> {
             records: &mut records,
         };
         steps::new_nodes::restarts::watch(&mut ctx);
-        // The guard comes first, then the wait for interrupted actions, and only then the step.
+        // The guard comes first, then a hold, then the wait for interrupted actions, and only then the step.
         let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
+            .or_else(|| rows::hold::interrupt(&mut ctx))
             .or_else(|| steps::waits::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
         let verdict = rows::count_arrivals(&mut ctx, verdict);
@@ -451,13 +455,16 @@ impl Transition<'_> {
         self.wait(Wait::For(format!("the cluster to be healthy before the start: {first}")));
     }
 
-    /// Journals what a comparison has found. A copy that has arrived short is journalled only if its cure fails.
+    /// Journals what a comparison has found.
     pub(super) fn finish_comparison(&mut self, comparison: Comparison) {
         let Some(effort) = self.state.comparisons.wanted() else { return };
         let has_cure = self.state.ledger.admitted && !self.state.ledger.ignores_short_replicas();
         let short = if has_cure { comparison.short_in_doubt() } else { comparison.short.clone() };
         for record in self.state.ledger.short_replica_records(&short) {
             self.record(record);
+        }
+        if short.is_empty() && !comparison.short.is_empty() {
+            self.record(self.state.ledger.short_copies_record(&comparison.short));
         }
         for crash in &comparison.crashes {
             self.record(Record::CountCrashed { crash: crash.clone() });

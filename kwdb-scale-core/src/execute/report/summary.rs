@@ -26,6 +26,7 @@ impl Ledger {
             lines.push(format!("current step: {}", self.plan.describe(self.cursor)));
         }
 
+        lines.extend(self.why_data_is_held().map(|why| format!("the data is held still, because {why}")));
         lines.extend(self.describe_new_hosts());
         lines.extend(self.marked.iter().map(|node| self.describe_marked_node(*node, reason)));
         lines.extend(self.describe_leaving_hooks());

@@ -23,6 +23,8 @@ pub(in crate::execute) enum Occasion {
     Move,
     /// A node is being emptied, and a replica that has arrived meanwhile is short.
     Midway,
+    /// The data is held still, because a replica may be short.
+    Hold,
     /// The operation is about to succeed.
     End,
 }
@@ -172,8 +174,11 @@ impl Comparisons {
         self.are_needed() && self.next_midway.is_none_or(|next| next <= at)
     }
 
-    pub(in crate::execute) fn end_midway_counts(&mut self) {
-        self.next_midway = Some(Timestamp::MAX);
+    /// Voids what this run has found, because a replica may have lost rows since.
+    pub(in crate::execute) fn forget_results(&mut self) {
+        self.unjudged = None;
+        self.proof = None;
+        self.grace = None;
     }
 
     /// Keeps the last comparison as the proof for the step with this index.

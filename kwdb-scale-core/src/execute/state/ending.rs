@@ -46,7 +46,7 @@ pub(in crate::execute) enum Halt {
 impl Ending {
     pub(in crate::execute) fn from_ledger(ledger: &Ledger) -> Self {
         let course = match ledger.purpose() {
-            None => Course::Finish,
+            None | Some(Purpose::Hold) => Course::Finish,
             Some(Purpose::Suspend) => Course::Pause { since: None },
             Some(Purpose::Undo) => Course::Undo,
             Some(Purpose::GiveWay) => Course::GiveWay,

@@ -9,6 +9,7 @@ mod lost;
 mod notes;
 mod others;
 mod restarts;
+mod returns;
 mod schedule;
 mod stops;
 mod timers;
@@ -28,6 +29,7 @@ use self::lost::GoneMachines;
 use self::notes::Notes;
 use self::others::OtherOperations;
 use self::restarts::Restarts;
+use self::returns::Returns;
 pub(super) use self::schedule::Rest;
 use self::schedule::Schedule;
 pub(super) use self::stops::Down;
@@ -71,6 +73,7 @@ pub(super) struct State {
     pub(super) is_balancing_settled: bool,
     pub(super) stops: Stops,
     pub(super) restarts: Restarts,
+    pub(super) returns: Returns,
     pub(super) gone: GoneMachines,
 
     // The work that goes on beside the polls.
@@ -118,6 +121,7 @@ impl Stage {
         match ledger.suspended {
             _ if ending.is_undoing() => Self::Undo,
             Some(_) if ending.is_pausing() => Self::Suspend,
+            _ if ledger.is_data_held() => Self::Rows(Occasion::Hold),
             Some(_) => Self::Continue,
             None if ledger.admitted => Self::Step,
             None => Self::Preflight,
@@ -179,6 +183,7 @@ impl State {
             is_balancing_settled: false,
             stops: Stops::default(),
             restarts: Restarts::default(),
+            returns: Returns::default(),
             gone: GoneMachines::default(),
             hooks: if continues_repair { HookQueue::of_repair(&ledger) } else { HookQueue::default() },
             requests: Requests::default(),

@@ -48,6 +48,7 @@ pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     if state.hooks.next_interrupted().is_some() {
         hook::add_queries(state, at, &mut look);
     }
+    rows::hold::add_queries(state, &mut look);
     look
 }
 

@@ -5,8 +5,7 @@ use super::vocabulary::verdict::{self, Ctx, Verdict};
 use super::vocabulary::view::gateway_views;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::plan::Step;
-use crate::policy::{RATE_SETTINGS, is_default};
-use crate::topology::version::Version;
+use crate::policy::{RATE_SETTINGS, TS_REBALANCE};
 use crate::warning::{Warning, WarningKind};
 
 /// Sets the cluster setting `name`, and is done when a member shows `value`. Before the change, journals the
@@ -66,9 +65,7 @@ fn warn_of_rate_raised_since_plan(ctx: &mut Ctx<'_>, name: &str, found: &str) {
         return;
     }
 
-    let mut releases = plan.fingerprint.nodes.values().map(|node| Version::parse(node.build.known()?).ok());
-    let is_still_default = releases.any(|release| is_default(name, found, release));
-    if is_still_default {
+    if plan.is_default(name, found) {
         return;
     }
 
@@ -77,4 +74,12 @@ fn warn_of_rate_raised_since_plan(ctx: &mut Ctx<'_>, name: &str, found: &str) {
          is another operation's, run RESET CLUSTER SETTING {name}; when both have ended"
     );
     ctx.warn(Warning::new(WarningKind::OtherOperation, text).with_setting(name));
+}
+
+pub(super) fn switch_balancing_off(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    // Old releases lack the setting.
+    if current_value(ctx, TS_REBALANCE) == Some(None) {
+        return None;
+    }
+    unless_done(ensure_set(ctx, TS_REBALANCE, "false"))
 }

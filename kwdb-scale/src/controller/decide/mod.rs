@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::rows::StreamRow;
 use kwdb_scale_core::topology::NodeId;
 
 pub(super) use self::crashes::crash_alert;
@@ -49,6 +50,8 @@ pub(super) struct Situation<'a> {
     pub(super) can_fence: bool,
     /// The state of the balancing that an operation has left off. `None` if it was not read.
     pub(super) is_balancing_on: Option<bool>,
+    /// `None` unless a repair has run beside streams, and they can be read.
+    pub(super) streams: Option<&'a [StreamRow]>,
     pub(super) memory: &'a Memory,
 }
 
@@ -175,6 +178,7 @@ impl Situation<'_> {
         alerts.extend(self.stuck_operation());
         alerts.extend(self.crash_alerts());
         alerts.extend(self.unproven_rows());
+        alerts.extend(self.ended_streams());
         let held_back = self.repair_held_back(&needs.on_nodes);
         alerts.extend(held_back.clone());
 

@@ -1,10 +1,31 @@
-//! Raises an alert while an operation has left the rows of time-series replicas unproven.
+//! Raises an alert while an operation has left the rows of time-series replicas unproven, or streams without their capture.
 
 use super::Situation;
 use crate::controller::Alert;
 use crate::history::Past;
 
 impl Situation<'_> {
+    pub(super) fn ended_streams(&self) -> Option<Alert> {
+        let repair = self.history.last_repair_beside_streams()?;
+        if self.desired.released.contains(repair.id()) {
+            return None;
+        }
+
+        // A query that fails neither raises the alert nor clears it.
+        let Some(now) = self.streams else {
+            return self
+                .memory
+                .raised
+                .iter()
+                .find(|alert| matches!(alert, Alert::StreamsEnded { .. }))
+                .cloned();
+        };
+        let ended =
+            repair.ledger().ended_streams().into_iter().filter(|gap| !gap.is_over(now, repair.last_record()));
+        let streams = Vec::from_iter(ended.cloned());
+        (!streams.is_empty()).then(|| Alert::StreamsEnded { streams, token: repair.id().to_owned() })
+    }
+
     pub(super) fn unproven_rows(&self) -> Option<Alert> {
         let holder = self.history.last_balancing_holder();
         // If the user has switched balancing off, a repair has no setting to hold.

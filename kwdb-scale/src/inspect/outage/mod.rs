@@ -17,6 +17,7 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId};
 use serde::Serialize;
 
 use crate::cluster::Cluster;
+use crate::history::Past;
 
 const HOST_DEADLINE: Duration = Duration::from_secs(15);
 
@@ -52,6 +53,11 @@ pub struct OutageHost {
     pub given_up: Option<NodeId>,
     /// The next step for a person.
     pub advice: OutageAdvice,
+    /// `true` if an operation was emptying its node, which KWDB does again as soon as that runs. After a power cut, it may
+    /// have the only complete replicas. So start it only once [`Cluster::cure_rows`] has cleared its mark, unless the
+    /// others have no quorum without it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub starts_last: bool,
     /// The command that starts its unit or container. For a plain process, it is the one that the configuration describes.
     pub start_command: Option<String>,
     #[serde(skip)]
@@ -101,7 +107,16 @@ impl OutageHost {
             Sighting::Stopped => OutageAdvice::Start,
             _ => OutageAdvice::CheckFirst,
         };
-        Self { host, address, sighting, given_up: None, advice, start_command: None, installed: None }
+        Self {
+            host,
+            address,
+            sighting,
+            given_up: None,
+            advice,
+            starts_last: false,
+            start_command: None,
+            installed: None,
+        }
     }
 
     fn give_up(&mut self, node: NodeId) {
@@ -111,6 +126,13 @@ impl OutageHost {
             self.advice = OutageAdvice::LeaveOff;
         }
     }
+}
+
+fn addresses_being_emptied(past: &Past) -> Vec<&Address> {
+    let ledger = past.ledger();
+    let mut nodes = ledger.nodes_being_emptied();
+    nodes.retain(|node| ledger.left_marked().contains(node) && ledger.plan.has_counted_rows());
+    nodes.into_iter().filter_map(|node| Some(&ledger.plan.leaving(node)?.address)).collect()
 }
 
 /// # While the cluster does not answer
@@ -140,6 +162,15 @@ impl Cluster {
                 }
                 for host in hosts.iter_mut().filter(|host| host.address == leaving.address) {
                     host.give_up(leaving.node);
+                }
+            }
+
+            for address in
+                own.newest_unfinished().ok().flatten().into_iter().flat_map(addresses_being_emptied)
+            {
+                let stopped = hosts.iter_mut().filter(|host| host.advice == OutageAdvice::Start);
+                for host in stopped.filter(|host| host.address == *address) {
+                    host.starts_last = true;
                 }
             }
 

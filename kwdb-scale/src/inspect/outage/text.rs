@@ -12,7 +12,9 @@ const CAVEAT: &str = "what was done without these journals is unknown: nodes tha
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut hosts = Vec::from_iter(&self.hosts);
-        hosts.sort_by_key(|host| (host.given_up.is_some(), &host.sighting, &host.start_command));
+        hosts.sort_by_key(|host| {
+            (host.given_up.is_some(), host.starts_last, &host.sighting, &host.start_command)
+        });
 
         for alike in hosts.chunk_by(|one, other| line(one, "") == line(other, "")) {
             if let Some(first) = alike.first() {
@@ -76,6 +78,11 @@ fn line(host: &OutageHost, names: &str) -> String {
         None => "on its store, with the command that started it before",
     };
     let rest = match &host.sighting {
+        Sighting::Stopped if host.starts_last => format!(
+            "; it was being emptied, and after a power cut it may have the only complete replicas; so run kwscale \
+             rewrite-rows and start the others first; once that waits for this node, or if the others get no quorum, start \
+             it {how}"
+        ),
         Sighting::Stopped => format!("; start each {how}"),
         Sighting::DiskFull => format!("; make room without deleting a file of KWDB, and then start it {how}"),
         Sighting::DiskReadOnly => format!("; read the kernel's log, repair the file system, and then start it {how}"),

@@ -10,7 +10,8 @@ use kwdb_scale_core::execute::SavedSetting;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observation::shrinking::shrinking;
 use kwdb_scale_core::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_core::topology::{NodeClass, NodeId, format_node_ids};
+use kwdb_scale_core::warning::WarningKind;
 
 impl Cluster {
     /// Adds the running and the last operation. Errors go to [`Status::unknown`].
@@ -43,6 +44,9 @@ impl Cluster {
         status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
 
         status.findings.extend(history.balancing_holder(observation).map(held_balancing_finding));
+        let resting =
+            history.newest_unfinished().ok().flatten().filter(|past| past.why() != Some(Why::Running));
+        status.findings.extend(resting.and_then(|past| uncompared_rows_finding(past, observation)));
 
         if is_history_known {
             status.leaving_without_record = nodes_leaving_without_record(&history, observation);
@@ -97,13 +101,38 @@ fn low_dead_time_finding(saved: &SavedSetting) -> Finding {
 }
 
 fn held_balancing_finding(holder: &Past) -> Finding {
-    let message = format!(
+    let mut message = format!(
         "the {} keeps {TS_REBALANCE} false, because the rows of time-series replicas are not proven equal",
         holder.goal()
     );
+    for short in holder.warnings().iter().filter(|warning| warning.kind == WarningKind::ShortReplica) {
+        message.push_str(&format!("; {}", short.text));
+    }
+
     let cure = match holder.why() {
-        Some(_) => "that operation switches it on once they are",
-        None => "kwscale rewrite-rows compares them, cures short replicas, and then switches it on",
+        Some(Why::Running) => "that operation switches it on once they are",
+        _ => "kwscale rewrite-rows compares them, cures short replicas, and then switches it on",
     };
     Finding::new("ts-rebalance-off", Severity::Warn, message).cure(cure)
+}
+
+fn uncompared_rows_finding(unfinished: &Past, observation: &Observation) -> Option<Finding> {
+    let ledger = unfinished.ledger();
+    let restarted = Vec::from_iter(ledger.find_restarted(observation).iter().map(|(node, _)| node.id));
+
+    let message = match ledger.why_data_is_held() {
+        Some(why) => {
+            format!("the {} holds the data still until the rows are proven, because {why}", unfinished.goal())
+        }
+        None if restarted.is_empty() => return None,
+        None => format!(
+            "since the {} last ran, {} restarted, and the rows are not compared; after a crash, a replica may be short",
+            unfinished.goal(),
+            format_node_ids(&restarted)
+        ),
+    };
+    Some(
+        Finding::new("rows-uncompared", Severity::Warn, message)
+            .cure("run kwscale rewrite-rows, or resume it"),
+    )
 }

@@ -13,6 +13,7 @@ use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_local::operator;
 
+use super::{must_not_have_been_gone, was_removed_as_gone};
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
@@ -36,11 +37,25 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for an emptied node that is
-    /// down, which would become a dead member. To find that out, the call waits for the next heartbeat of an
+    /// down, which would become a dead member, or that [was gone](crate::Recommission::accept_node_was_gone). To find
+    /// that out, the call waits for the next heartbeat of an
     /// emptied node, for up to 15 s. Returns [`Error::Port`] if a node is unknown, or is still
     /// decommissioning at the policy's deadline for actions. It also returns that if the hook fails or cannot
     /// be run, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
+        let observation = self.observe().await?;
+        let history = self.history().await.unwrap_or_default();
+
+        let mut were_gone = nodes.to_vec();
+        were_gone.retain(|id| {
+            let is_removed = observation.nodes.get(id).is_some_and(|node| node.class == NodeClass::Removed);
+            !is_removed && was_removed_as_gone(*id, &history, &observation)
+        });
+        must_not_have_been_gone(&were_gone)?;
+        self.lock_and_clear_marks(nodes).await
+    }
+
+    pub(super) async fn lock_and_clear_marks(&self, nodes: &[NodeId]) -> Result<(), Error> {
         // Only a lock that another operation holds prevents a recommission. If locking fails otherwise, go on
         // without it: a running operation stops when it sees the cleared mark.
         let lock = match self.lock_for_repair("recommission").await {

@@ -44,6 +44,8 @@ pub struct Recommission {
     to_clear: Vec<NodeId>,
     undo: Option<Operation>,
     warnings: Vec<Warning>,
+    /// The nodes that were removed as gone, and whose return nobody has accepted.
+    were_gone: Vec<NodeId>,
 }
 
 /// The result of a [`Recommission`].
@@ -94,13 +96,15 @@ impl Recommission {
             undoes: None,
             strands: None,
             undo: None,
+            were_gone: Vec::new(),
         };
 
         let history = cluster.history().await;
         if let Ok(history) = &history {
             let were_gone =
                 planned.marked.iter().filter(|id| was_removed_as_gone(**id, history, &observation));
-            planned.warnings.extend(were_gone.map(|id| was_gone_warning(*id)));
+            planned.were_gone = were_gone.copied().collect();
+            planned.warnings.extend(planned.were_gone.iter().copied().map(was_gone_warning));
         }
         if let Err(error) = history.and_then(|history| planned.choose_undo(&history, &observation)) {
             let text = format!("the journals cannot be read, so no operation is undone: {error}");
@@ -136,6 +140,12 @@ impl Recommission {
         Ok(())
     }
 
+    /// Accepts that a node returns on its old store, although it was removed as gone and its ranges have moved on. This
+    /// is `--accept node-was-gone`.
+    pub fn accept_node_was_gone(self) -> Self {
+        Self { were_gone: Vec::new(), ..self }
+    }
+
     /// Returns what a person should know beforehand.
     pub fn warnings(&self) -> &[Warning] {
         &self.warnings
@@ -151,8 +161,9 @@ impl Recommission {
     /// starts it.
     ///
     /// # Errors
-    /// See [`Cluster::undo`].
+    /// Returns [`Error::Refused`] for a node that [was gone](Self::accept_node_was_gone). See also [`Cluster::undo`].
     pub async fn start_undo(&mut self) -> Result<Option<Operation>, Error> {
+        must_not_have_been_gone(&self.were_gone)?;
         if let Some(past) = &self.undoes
             && self.undo.is_none()
         {
@@ -162,7 +173,7 @@ impl Recommission {
             let is_adopted = |id: &NodeId| ledger.plan.adopts(*id) && !ledger.stopped.contains(id);
             let adopted = Vec::from_iter(self.marked.iter().copied().filter(is_adopted));
             if !adopted.is_empty() {
-                self.cluster.recommission(&adopted).await?;
+                self.cluster.lock_and_clear_marks(&adopted).await?;
             }
             self.undo = Some(self.cluster.undo(past).await?);
         }
@@ -189,7 +200,7 @@ impl Recommission {
             self.warnings.extend_from_slice(proof.warnings());
         }
         if !self.to_clear.is_empty() {
-            self.cluster.recommission(&self.to_clear).await?;
+            self.cluster.lock_and_clear_marks(&self.to_clear).await?;
         }
 
         // A node that is still marked after the undo was already told to stop.
@@ -227,6 +238,16 @@ fn find_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
 fn was_removed_as_gone(id: NodeId, history: &History, observation: &Observation) -> bool {
     observation.nodes.get(&id).is_some_and(Node::is_drained)
         && history.operations().any(|past| past.ledger().given_up_as_gone().contains(&id))
+}
+
+fn must_not_have_been_gone(were_gone: &[NodeId]) -> Result<(), Error> {
+    let Some(id) = were_gone.first() else { return Ok(()) };
+    let message = format!(
+        "{id} was removed as gone, and its ranges have moved on, so its old store is out of date and may be damaged"
+    );
+    let cure = "scale it in, and add its host again with --wipe-old-data; or, to accept that risk, add --accept \
+                node-was-gone";
+    Err(Error::needs_person("node-was-gone", &message, cure))
 }
 
 fn was_gone_warning(id: NodeId) -> Warning {

@@ -1,7 +1,7 @@
 //! One table whose replicas have single rows, behind sessions that read a random replica of each range.
 
 use std::collections::BTreeMap;
-use std::ops::RangeBounds as _;
+use std::ops::{RangeBounds as _, RangeInclusive};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -23,12 +23,23 @@ pub(super) struct Replicas {
     /// The rows that a node shows under a device as soon as it gets that device.
     pub(super) orphans: BTreeMap<(usize, NodeId), Rows>,
     pub(super) tags: BTreeMap<(usize, NodeId), i64>,
+    /// When a node has written a row of a device, if that was not at the row's own time.
+    pub(super) written: BTreeMap<(usize, NodeId, Timestamp), Timestamp>,
+    pub(super) deletions: Vec<Deletion>,
+    pub(super) arrivals: BTreeMap<NodeId, Timestamp>,
     pub(super) names_gateway_as_reader: bool,
     pub(super) balancing_off_since: Option<Timestamp>,
     /// Runs before each statement, with its number.
     pub(super) client: Option<fn(&mut Self, i64)>,
     statements: i64,
     random: u64,
+}
+
+pub(super) struct Deletion {
+    pub(super) device: usize,
+    pub(super) node: NodeId,
+    pub(super) at: Timestamp,
+    pub(super) span: RangeInclusive<Timestamp>,
 }
 
 /// The rows of a device that a scan has returned.
@@ -56,14 +67,18 @@ impl Replicas {
         }
     }
 
-    fn scan(&mut self, part: &Part, gateway: NodeId) -> Vec<Scanned> {
+    fn draw_readers(&mut self) -> Vec<NodeId> {
         let mut readers = Vec::new();
         for voters in &self.ranges {
             self.random =
                 self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             readers.push(voters[(self.random >> 33) as usize % voters.len()]);
         }
+        readers
+    }
 
+    fn scan(&mut self, part: &Part, gateway: NodeId) -> Vec<Scanned> {
+        let readers = self.draw_readers();
         let mut scanned = Vec::new();
         for (&(device, node), rows) in &self.rows {
             let is_named = part.devices.as_ref().is_none_or(|names| names.contains(&device.to_string()));
@@ -110,7 +125,67 @@ impl Replicas {
             Read::Digests(_, part, length) => {
                 self.scan(part, gateway).iter().flat_map(|scanned| self.digest(scanned, length)).collect()
             }
+            Read::WritesByHour(_, written) => {
+                let mut counts: BTreeMap<Timestamp, u64> = BTreeMap::new();
+                for ((_, hour), times) in self.scan_writes(&Part::ALL, Some(SignedDuration::from_hours(1))) {
+                    *counts.entry(hour).or_default() +=
+                        times.iter().filter(|at| written.contains(at)).count() as u64;
+                }
+                counts
+                    .iter()
+                    .filter(|(_, count)| **count > 0)
+                    .map(|(hour, count)| text(&[hour, count]))
+                    .collect()
+            }
+            Read::WriteTimes(_, part, since, length) => {
+                let mut rows = Vec::new();
+                for ((device, period), mut times) in self.scan_writes(part, length) {
+                    times.retain(|at| *at >= since);
+                    if let (Some(first), Some(last)) = (times.iter().min(), times.iter().max()) {
+                        rows.push(text(&[
+                            &device,
+                            &period,
+                            &times.len(),
+                            &first.as_nanosecond(),
+                            &last.as_nanosecond(),
+                        ]));
+                    }
+                }
+                rows
+            }
+            Read::Deletions(_, since) => self.scan_deletions(since),
+            Read::Arrivals(_) => self.arrivals.iter().map(|(node, at)| text(&[&node.0, at])).collect(),
         }
+    }
+
+    /// Returns the times of the writes, by device and period.
+    fn scan_writes(
+        &mut self,
+        part: &Part,
+        length: Option<SignedDuration>,
+    ) -> BTreeMap<(usize, Timestamp), Vec<Timestamp>> {
+        let mut writes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for Scanned { device, reader, rows } in self.scan(part, NodeId(1)) {
+            for at in rows.into_keys() {
+                let written = self.written.get(&(device, reader, at)).copied().unwrap_or(at);
+                writes.entry((device, period_of(at, length))).or_default().push(written);
+            }
+        }
+        writes
+    }
+
+    fn scan_deletions(&mut self, since: Timestamp) -> TextRows {
+        let readers = self.draw_readers();
+        let hex = |at: &Timestamp| format!("{:016x}", at.as_millisecond().swap_bytes());
+
+        let mut rows = Vec::new();
+        for Deletion { device, node, at, span } in &self.deletions {
+            if readers[device % readers.len()] == *node && *at >= since {
+                let event = hex(span.start()) + &hex(span.end());
+                rows.push(text(&[&node.0, device, &at.as_nanosecond(), &event, &format!("DELETE {device}")]));
+            }
+        }
+        rows
     }
 
     fn digest(&self, Scanned { device, reader, rows }: &Scanned, length: Option<SignedDuration>) -> TextRows {

@@ -95,7 +95,9 @@ impl Platform for Site {
             .maintenance(state.maintenance.clone())
             .released(&state.released);
         let desired = desired.cause("the inventory");
-        Ok(desired.options(|change| state.more_options.unwrap_or(identity)(change.await_balance(false))))
+        Ok(desired.options(|change| {
+            state.more_options.unwrap_or(identity)(change.await_balance(false).accept("uncounted-copies"))
+        }))
     }
 
     fn page(&self, page: &Page) {

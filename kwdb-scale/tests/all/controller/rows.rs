@@ -54,7 +54,11 @@ async fn scene_with_interrupted_addition() -> Scene {
         scene.list_as_member(host);
     }
 
-    let plan = scene.cluster.plan(Change::add(["n5", "n6"]).await_balance(false)).await.unwrap();
+    let plan = scene
+        .cluster
+        .plan(Change::add(["n5", "n6"]).await_balance(false).accept("uncounted-copies"))
+        .await
+        .unwrap();
     crash_once_a_node_has_joined(&scene.world, &earlier_controller(&scene).await, plan.by(EARLIER)).await;
     scene.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
     scene.world.cluster().lose_rows(NodeId(2));
@@ -233,7 +237,11 @@ async fn crash_in_an_operation_outlasts_a_restart_of_the_controller() {
         .world
         .when(|model| model.membership_status(NodeId(5)).is_some(), |model| model.tear_files(NodeId(2)));
     scene.list_as_member("n7");
-    let plan = scene.cluster.plan(Change::add(["n7"]).await_balance(false)).await.unwrap();
+    let plan = scene
+        .cluster
+        .plan(Change::add(["n7"]).await_balance(false).accept("uncounted-copies"))
+        .await
+        .unwrap();
     let stopped =
         earlier_controller(&scene).await.start(plan.by(EARLIER)).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::CountCrashed), "{stopped}");
@@ -250,6 +258,24 @@ async fn crash_in_an_operation_outlasts_a_restart_of_the_controller() {
     scene.site.state().released.push(token);
     scene.run_for(20 * MINUTE).await;
     assert!(scene.cluster.unfinished().await.unwrap().is_empty());
+    assert_eq!(scene.controller.alerts(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_beside_a_stream_calls_a_person_until_that_runs_again() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    scene.world.cluster().set_stream("s", true);
+    scene.world.kill("n3");
+
+    scene.run_for(2 * UNTIL_LOST).await;
+    assert_eq!(scene.alert_log(), "raised `streams-ended`");
+    scene.restart_controller();
+    scene.run_for(5 * MINUTE).await;
+    assert!(matches!(scene.controller.alerts()[..], [Alert::StreamsEnded { .. }]));
+
+    scene.world.cluster().set_stream("s", false);
+    scene.world.cluster().set_stream("s", true);
+    scene.run_for(5 * MINUTE).await;
     assert_eq!(scene.controller.alerts(), []);
 }
 

@@ -54,7 +54,7 @@ async fn large_change_is_planned_in_batches() {
 
     for (change, expected) in [
         (Change::add(NEW_HOSTS), "+ + = + ="),
-        (Change::add(NEW_HOSTS).await_balance(false), "+ + = +"),
+        (Change::add(NEW_HOSTS).await_balance(false).accept("uncounted-copies"), "+ + = +"),
         (scale_in(), "-2 -1"),
         (scale_in().batch(batch_of(3)), "-2 -1"),
         (scale_in().batch(batch_of(1)), "-1 -1 -1"),

@@ -33,7 +33,7 @@ impl Plant {
         self.start(change).await
     }
 
-    fn assert_whole(&self) {
+    pub(super) fn assert_whole(&self) {
         assert_eq!(self.world.cluster().short_replicas(), []);
         assert_eq!(self.world.cluster().stored_setting(BALANCING), None);
     }

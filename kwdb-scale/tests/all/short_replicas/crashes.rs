@@ -151,7 +151,11 @@ const REBOOTS: [(u16, Duration); 4] = [(1, Duration::ZERO), (1, MINUTE), (2, Dur
 async fn start_survives_a_graceful_reboot() {
     for (host, downtime) in REBOOTS {
         let plant = Plant::with_members(3).await;
-        let plan = plant.cluster.plan(Change::add(["n9"]).await_balance(false)).await.unwrap();
+        let plan = plant
+            .cluster
+            .plan(Change::add(["n9"]).await_balance(false).accept("uncounted-copies"))
+            .await
+            .unwrap();
         slow_down_counts(&plant.world, Duration::from_secs(3));
         reboot_at(&plant.world, host, plant.world.now() + MINUTE / 2, downtime);
 

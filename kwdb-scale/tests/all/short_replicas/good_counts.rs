@@ -15,8 +15,10 @@ impl Plant {
     /// Starts a scale-out, and returns it once it has counted this many ranges.
     async fn count_before_scale_out(&self, ranges: usize) -> Operation {
         // The steps that raise the rate leave time for a pause before the join.
-        let change =
-            Change::add(["n9"]).await_balance(false).rate("64MiB".parse::<kwdb_scale::Rate>().unwrap());
+        let change = Change::add(["n9"])
+            .await_balance(false)
+            .accept("uncounted-copies")
+            .rate("64MiB".parse::<kwdb_scale::Rate>().unwrap());
         let plan = self.cluster.plan(change).await.unwrap();
         slow_down_counts(&self.world, SLOW_COUNT);
         self.counter.take_counts();

@@ -57,7 +57,7 @@ async fn short_replica_beyond_the_sample_refuses_the_start_and_then_the_next_pla
         let stopped = operation.wait().await.unwrap_err();
         plant.assert_refused_unchanged(&operation, &stopped);
         assert!(stopped.to_string().contains("node 2 lacks"), "{stopped}");
-        assert!(stopped.to_string().contains("rewrite the rows"), "{stopped}");
+        assert!(stopped.to_string().contains("run kwscale rewrite-rows"), "{stopped}");
 
         assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Refuse);
         rewrite_rows(&plant.world);

@@ -17,15 +17,15 @@ fn repair() -> Change {
     Change::replace(["n3"], ["n9"]).gone()
 }
 
-fn stored_balancing(world: &World) -> Option<String> {
+pub(super) fn stored_balancing(world: &World) -> Option<String> {
     world.cluster().stored_setting(TS_REBALANCE).map(str::to_owned)
 }
 
-fn is_off(world: &World) -> bool {
+pub(super) fn is_off(world: &World) -> bool {
     stored_balancing(world).as_deref() == Some("false")
 }
 
-fn has_warning(warnings: &[Warning], kind: WarningKind) -> bool {
+pub(super) fn has_warning(warnings: &[Warning], kind: WarningKind) -> bool {
     warnings.iter().any(|warning| warning.kind == kind)
 }
 

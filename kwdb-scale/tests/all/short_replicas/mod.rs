@@ -3,10 +3,12 @@
 mod batches;
 mod copies;
 mod crashes;
+mod cure;
 mod distance;
 mod good_counts;
 mod grown;
 mod held_balancing;
+mod holds;
 mod jobs;
 mod journalled_crashes;
 mod plant;
@@ -151,7 +153,7 @@ async fn ignoring_short_replicas_spreads_the_loss_to_the_new_node() {
     let plant = Plant::with_members(3).await;
     plant.lose_rows(NodeId(2));
     plant.lose_rows(NodeId(3));
-    let change = Change::replace(["n1"], ["n9"]).await_balance(false);
+    let change = Change::replace(["n1"], ["n9"]).await_balance(false).accept("uncounted-copies");
 
     // With `ShortReplicas::Ignore`, the change runs, and removes n1, which has the only complete replicas.
     let proof = plant.start(change.short_replicas(ShortReplicas::Ignore)).await.wait().await.unwrap();
@@ -168,7 +170,10 @@ async fn replacement_with_balancing_is_not_reported_as_the_cure() {
 
     // Replacing n3 cures its loss only with balancing off. Here it stays on, and may copy n3's short
     // replicas.
-    let change = Change::replace(["n3"], ["n9"]).await_balance(false).short_replicas(ShortReplicas::Ignore);
+    let change = Change::replace(["n3"], ["n9"])
+        .await_balance(false)
+        .accept("uncounted-copies")
+        .short_replicas(ShortReplicas::Ignore);
     let proof = plant.start(change).await.wait().await.unwrap();
     assert!(short_nodes(proof.warnings()).contains(&Some(NodeId(3))), "{proof}");
 
@@ -445,7 +450,7 @@ async fn loss_goes_unseen_if_the_release_cannot_count_rows() {
     assert!(!rows.comparison.are_all_equal());
 
     // Nor has it found a loss, so a scale-out runs for whoever accepts that.
-    let grow = Change::add(["n9"]).await_balance(false);
+    let grow = Change::add(["n9"]).await_balance(false).accept("uncounted-copies");
     plant.cluster.plan(grow.clone()).await.unwrap_err();
     plant.start(grow.accept("rows-uncountable")).await.wait().await.unwrap();
 }

@@ -29,7 +29,7 @@ impl Plant {
     /// Crashes a scale-out by n9 and n10 before it starts the second node.
     async fn crash_between_two_joins(&self) {
         self.world.add_host(SimHost::numbered(10));
-        let change = Change::add(["n9", "n10"]).await_balance(false);
+        let change = Change::add(["n9", "n10"]).await_balance(false).accept("uncounted-copies");
         let plan = self.cluster.plan(change).await.unwrap();
         crash_once_a_node_has_joined(&self.world, &self.cluster, plan.into()).await;
         self.world.advance(MINUTE);
@@ -46,8 +46,12 @@ impl Plant {
         let is_short = |warning: &Warning| warning.kind == WarningKind::ShortReplica;
         assert!(stopped.warnings().iter().any(is_short), "{stopped}");
         let cures = &stopped.outlook().cures;
-        let [Cure::Person(advice), Cure::Resume(_), ..] = &cures[..] else { panic!("{cures:?}") };
-        assert!(advice.starts_with("rewrite the rows") && advice.ends_with("then resume"), "{advice}");
+        let [Cure::Person(advice), ..] = &cures[..] else { panic!("{cures:?}") };
+        assert!(cures.iter().any(|cure| matches!(cure, Cure::Resume(_))), "{cures:?}");
+        assert!(
+            advice.starts_with("run kwscale rewrite-rows") && advice.ends_with("then resume"),
+            "{advice}"
+        );
 
         rewrite_rows(&self.world);
         self.resume().await.wait().await.unwrap();
@@ -58,7 +62,11 @@ impl Plant {
 #[tokio::test(start_paused = true)]
 async fn resume_with_no_step_left_counts_the_replicas_of_a_restarted_member() {
     let plant = Plant::with_members(3).await;
-    let plan = plant.cluster.plan(Change::add(["n9"]).await_balance(false)).await.unwrap();
+    let plan = plant
+        .cluster
+        .plan(Change::add(["n9"]).await_balance(false).accept("uncounted-copies"))
+        .await
+        .unwrap();
     let journal = MemJournal::default();
     let ports = Ports { journal: Arc::new(journal.clone()), ..plant.world.ports() };
     CoreOperation::begin(plan.clone(), ports.clone()).await.unwrap().run().await;

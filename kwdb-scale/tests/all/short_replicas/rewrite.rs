@@ -18,7 +18,7 @@ async fn plant_with_two_short_nodes(release: &str) -> Plant {
 async fn compare_and_rewrite(plant: &Plant, cluster: &Cluster) -> (RowStatus, Rewritten) {
     plant.world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let seen = cluster.compare_rows(ignore_progress).await.unwrap();
-    let rewritten = cluster.rewrite_rows(&seen, drop).await.unwrap();
+    let rewritten = cluster.rewrite_rows(&seen.clone().accept_lost_deletes(), drop).await.unwrap();
     (seen, rewritten)
 }
 
@@ -28,7 +28,7 @@ async fn refusal_for_several_short_nodes_advises_a_rewrite_after_which_the_chang
 
     let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
     assert!(
-        matches!(&*refusal.cures(), [Cure::Person(text)] if text.starts_with("rewrite the rows")),
+        matches!(&*refusal.cures(), [Cure::Person(text)] if text.starts_with("run kwscale rewrite-rows")),
         "{refusal}"
     );
 
@@ -44,7 +44,7 @@ async fn rewrite_comes_before_the_removal_of_a_single_short_node() {
 
     let cure = plant.finding(Change::add(["n9"]), "replica-rows").await.cure.unwrap();
 
-    assert!(cure.starts_with("rewrite the rows"), "{cure}");
+    assert!(cure.starts_with("run kwscale rewrite-rows"), "{cure}");
     assert!(cure.contains("or remove node 3"), "{cure}");
 }
 
@@ -78,7 +78,8 @@ async fn window_limits_the_rewrite_and_the_recounts() {
         ["2027-01-02T11:00+08", "2027-01-03T00:00:00.5Z"].map(|at| at.parse::<jiff::Timestamp>().unwrap());
 
     let seen = plant.cluster.compare_rows_with_window(start..end, ignore_progress).await.unwrap();
-    let table = plant.cluster.rewrite_rows(&seen, drop).await.unwrap().tables.remove(0);
+    let table =
+        plant.cluster.rewrite_rows(&seen.clone().accept_lost_deletes(), drop).await.unwrap().tables.remove(0);
 
     let bounds = r#"a."ts" >= '2027-01-02 03:00:00+00:00' AND a."ts" < '2027-01-03 00:00:00.5+00:00'"#;
     assert!(seen.recounts[0].contains(bounds), "{:?}", seen.recounts);
@@ -115,7 +116,7 @@ async fn advice_names_the_range_cache_that_must_be_off() {
 
     let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
 
-    assert!(rows.finding.unwrap().cure.unwrap().contains(&format!("once {RANGE_CACHE} is false")));
+    assert!(rows.finding.unwrap().cure.unwrap().contains(&format!("first set {RANGE_CACHE} to false")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,7 +129,7 @@ async fn no_rewrite_is_offered_on_an_old_release_or_if_duplicates_are_kept() {
 
         assert_eq!(rows.recounts.len(), 0);
         let cure = rows.finding.unwrap().cure.unwrap();
-        assert!(!cure.contains("rewrite the rows") && cure.contains("copy"), "{cure}");
+        assert!(!cure.contains("rewrite-rows") && cure.contains("copy"), "{cure}");
     }
 }
 

@@ -121,8 +121,13 @@ impl Platform for Client {
             .maintenance(names(state.maintenance.as_slice()))
             .released(&state.released);
         // The lists and the spares pay no heed to zones.
-        Ok(desired
-            .options(|change| change.await_balance(false).pace(self.site.pace).accept("locality-majority")))
+        Ok(desired.options(|change| {
+            change
+                .await_balance(false)
+                .accept("uncounted-copies")
+                .pace(self.site.pace)
+                .accept("locality-majority")
+        }))
     }
 
     fn report(&self, report: &Report) {

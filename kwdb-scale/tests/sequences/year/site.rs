@@ -141,7 +141,9 @@ impl Platform for Site {
             .maintenance(names(state.maintenance.as_slice()))
             .released(&state.released);
         // The lists and the spares pay no heed to zones.
-        Ok(desired.options(|change| change.await_balance(false).accept("locality-majority")))
+        Ok(desired.options(|change| {
+            change.await_balance(false).accept("uncounted-copies").accept("locality-majority")
+        }))
     }
 
     fn report(&self, report: &Report) {

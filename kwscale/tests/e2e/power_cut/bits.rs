@@ -45,7 +45,6 @@ type Cells = BTreeMap<(i32, &'static str), Option<String>>;
 pub(crate) fn every_value_is_kept_or_reported(case: &Case) {
     let site = Site::new(case, SpecialFloats::InFirstBatch);
     site.lab.sql(&["SET CLUSTER SETTING ts.wal.checkpoint_interval = '2s'", &create_table()]);
-    site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
     site.kill_members();
     site.start(&MEMBERS);
 

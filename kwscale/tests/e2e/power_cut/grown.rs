@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{FOLLOWER_READS, StopOnDrop, await_flush, follow_manual};
+use super::{FOLLOWER_READS, StopOnDrop, await_flush};
 use crate::support::{Case, REFUSED, TestLab};
 
 const TABLES: u64 = 200;
@@ -24,7 +24,6 @@ pub(crate) fn loss_in_the_newest_table_is_refused_and_cured(case: &Case) {
     let statements =
         Vec::from_iter((0..TABLES).map(create).chain((0..NEWEST).map(|table| insert(table, 0..DEVICES))));
     lab.sql(&Vec::from_iter(statements.iter().map(String::as_str)));
-    follow_manual(case, &lab, "ts_consider_rebalance.enabled = false").exit(0);
 
     let plan = plan_and_lose_newest_rows_on_n3(case, &lab);
     let written = while_writing(&lab, || {
@@ -33,7 +32,6 @@ pub(crate) fn loss_in_the_newest_table_is_refused_and_cured(case: &Case) {
         assert!(!lab.status().is_decommissioning(4));
 
         lab.kwscale(&["rewrite-rows", "--yes"]).exit(0).says(&[&format!("plant.t{NEWEST}: ")]);
-        follow_manual(case, &lab, "ts_consider_rebalance.enabled = true").exit(0);
 
         let plan = lab.plan(&["scale-in", "n4", "--pace", "full"]);
         let scale_in = lab.start(&["apply", &plan, "--yes"]);

@@ -1,11 +1,10 @@
-//! Cuts the power of a site, and follows "After a power cut" of the manual, with the commands that it shows.
+//! Cuts the power of a site, and follows "After a power cut" of the manual.
 //!
 //! Each real node gets a disk of its own. A copy of its blocks lacks what the node has not synced.
 
 pub(crate) mod bits;
 pub(crate) mod grown;
 mod meters;
-pub(crate) mod script;
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -17,9 +16,8 @@ use rustix::process::Signal;
 
 use self::meters::{DEVICES, PARTITION, SpecialFloats};
 use crate::rows::{ALL_EQUAL, SHORT_REPLICA, compare_replicas, empty_version_files};
-use crate::support::{Case, Gate, Out, REFUSED, TestLab, USAGE};
+use crate::support::{Case, Gate, REFUSED, TestLab, USAGE};
 
-const PAGE: &str = include_str!("../../../../docs/power-cuts.md");
 const FOLLOWER_READS: &str = "kv.kvserver.qps_ts_follower_read_threshold";
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -28,7 +26,7 @@ pub(crate) fn site_is_cured_and_scaled_out(case: &Case) {
     let synced = site.cut_power();
 
     site.start(&MEMBERS);
-    site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
+    site.hold_balancing();
     site.await_short_nodes(&[2, 3]);
     site.lab
         .kwscale(&["plan", "scale-out", "n4", "--wait-healthy", "2m"])
@@ -53,11 +51,9 @@ pub(crate) fn site_that_loses_a_machine_is_repaired_and_cured(case: &Case) {
     let synced = site.cut_power();
 
     site.start(&["n1", "n3"]);
-    site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
     case.until("n2 is dead", 60, || site.lab.try_status().is_some_and(|status| status.class(2) == "dead"));
+    site.lab.kwscale(&["rewrite-rows", "--yes", "--wait", "2s"]).exit(REFUSED).says(&["node 2 is not up"]);
     let rows = site.read_any_replica(synced);
-
-    site.lab.kwscale(&["rewrite-rows", "--yes"]).exit(REFUSED).says(&["node 2 is not up"]);
 
     let plan = site.lab.plan(&["replace", "n2", "--with", "n4", "--gone"]);
     site.lab.kwscale(&["show", &plan]).exit(0).says(&["[replica-rows]", "node 3"]);
@@ -77,11 +73,6 @@ pub(crate) fn interrupted_rewrite_restores_its_setting(case: &Case) {
     site.cut_power();
     site.start(&MEMBERS);
     site.await_short_nodes(&[2, 3]);
-    site.lab
-        .kwscale(&["rewrite-rows", "--yes"])
-        .exit(REFUSED)
-        .says(&["ts_consider_rebalance.enabled = false"]);
-    site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
     site.lab.kwscale(&["rewrite-rows"]).exit(USAGE).says(&[
         "only compares",
         "plant.meters",
@@ -123,34 +114,10 @@ pub(crate) fn false_stored_counts_are_corrected(case: &Case) {
     write_to_two_partitions(2);
     site.await_short_nodes(&[3]);
 
-    site.follow_manual("ts_consider_rebalance.enabled = false").exit(0);
-    site.lab
-        .kwscale(&["rewrite-rows", "--yes"])
-        .exit(SHORT_REPLICA)
-        .says(&["nothing was written", "False stored counts"]);
-
-    site.follow_manual("recount.sql").exit(0).says(&[&format!("INSERT {}", 2 * DEVICES)]);
-    site.await_flush();
-    // Where the only counted row has a special float, the first run has overwritten an uncounted one.
-    site.follow_manual("recount.sql").exit(0);
-    site.await_flush();
+    site.lab.kwscale(&["rewrite-rows", "--yes"]).exit(0).says(&["its rows were counted anew"]);
 
     assert_eq!(compare_replicas(&site.lab).exit, ALL_EQUAL);
     site.assert_every_replica_has(&rows);
-}
-
-fn block_with(words: &str) -> &'static str {
-    let mut blocks = PAGE.split("\n\n").filter(|block| block.lines().all(|line| line.starts_with("    ")));
-    blocks.find(|block| block.contains(words)).unwrap()
-}
-
-/// Runs the block of the manual's page that has `words`, after the reader has adapted its `sql`.
-fn follow_manual(case: &Case, lab: &TestLab<'_>, words: &str) -> Out {
-    let block = block_with(words);
-    let kwbase = lab.kwbase().display().to_string();
-    let sql = format!(r#"sql() {{ {kwbase} sql --insecure --host={} -e "$1"; }}"#, lab.listen_addr("n1"));
-    let place = format!("cd {}; export KWSCALE_CLUSTER={}", lab.path(""), lab.cluster_file());
-    case.paste(&format!("{place}\n{sql}\n{block}"))
 }
 
 pub(crate) fn await_flush(case: &Case, store: &str) {
@@ -287,8 +254,9 @@ impl<'a> Site<'a> {
         });
     }
 
-    fn follow_manual(&self, words: &str) -> Out {
-        follow_manual(self.case, &self.lab, words)
+    /// Without a terminal, the command ends at its question.
+    fn hold_balancing(&self) {
+        self.lab.kwscale(&["rewrite-rows"]).exit(USAGE).says(&["balancing stays off"]);
     }
 
     /// Returns the readings that were written meanwhile.
@@ -308,9 +276,7 @@ impl<'a> Site<'a> {
             rewrite.says(&["nothing was written", "each of two replicas has rows that the other lacks"]);
             rewrite = self.lab.kwscale(&["rewrite-rows", "--yes", "--trust", &members.join(",")]);
         }
-        rewrite.exit(0).says(&["DELETE", "its replicas are equal"]);
-
-        self.follow_manual("ts_consider_rebalance.enabled = true").exit(0);
+        rewrite.exit(0).says(&["DELETE", "its replicas are equal", "balancing is on again"]);
         self.assert_setting_is_restored();
     }
 

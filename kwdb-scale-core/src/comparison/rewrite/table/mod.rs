@@ -3,6 +3,8 @@
 //! Every statement names its columns. After `ADD COLUMN`, `SELECT *` and an `INSERT` without names order them
 //! differently (optbuilder/project.go, insert.go).
 
+mod history;
+
 use std::collections::BTreeSet;
 use std::ops::{Bound, RangeBounds};
 
@@ -83,6 +85,15 @@ impl Table {
             ));
         }
         Ok(table)
+    }
+
+    /// Returns `false` if KWDB's own copy of a replica would harm the table.
+    pub fn may_be_copied(&self, obs: &Observation) -> bool {
+        let release = obs.capabilities();
+        let forgets_columns = self.is_sparse && release.suffers(Defect::ForgetsUsedColumns);
+        !forgets_columns
+            && !release.suffers(Defect::FalsifiesNulls)
+            && !release.suffers(Defect::CopiesFalseCounts)
     }
 
     /// Returns the reason why a write would harm the table, if it would.
@@ -264,14 +275,7 @@ impl Table {
     }
 
     fn period(&self, length: Option<SignedDuration>) -> String {
-        let time = identifier(&self.time.name);
-        match length {
-            None => time,
-            Some(length) if length.as_secs() == 0 => {
-                format!("time_bucket({time}, '{}ms')", length.as_millis())
-            }
-            Some(length) => format!("time_bucket({time}, '{}s')", length.as_secs()),
-        }
+        period_of(identifier(&self.time.name), length)
     }
 
     fn hash_of_values(&self, alias: &str) -> String {
@@ -309,6 +313,14 @@ impl Table {
             conditions.push(format!("(a.{name} IS NULL OR a.{name}::STRING NOT IN {spellings})"));
         }
         (!conditions.is_empty()).then(|| conditions.join(" AND "))
+    }
+}
+
+fn period_of(time: String, length: Option<SignedDuration>) -> String {
+    match length {
+        None => time,
+        Some(length) if length.as_secs() == 0 => format!("time_bucket({time}, '{}ms')", length.as_millis()),
+        Some(length) => format!("time_bucket({time}, '{}s')", length.as_secs()),
     }
 }
 

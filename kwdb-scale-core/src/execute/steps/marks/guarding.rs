@@ -327,8 +327,8 @@ fn give_up(ctx: &Ctx<'_>, errands: &Errands, recommissioned: &str) -> Verdict {
     let member = member.map_or_else(|| "a remaining member".to_owned(), |member| name(ledger, member));
 
     let message = format!(
-        "{member} has failed while ranges dropped replicas, and the mark of {recommissioned} has now been taken back \
-         {} times; it is not set again, because each such failure can cost live replicas",
+        "{member} has failed during the removal, and the mark of {recommissioned} has now been taken back \
+         {} times; it is not set again, because each such failure can cost live replicas or rows",
         ledger.retreats.count()
     );
     let next = vec![format!("find out why {member} fails, and fix or replace it; then resume")];

@@ -107,22 +107,13 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>) -> Verdict {
         return verdict;
     }
 
-    if let Some(verdict) = undo::await_late_mark(ctx, &nodes_being_emptied(ctx.state)) {
+    if let Some(verdict) = undo::await_late_mark(ctx, &ctx.state.ledger.nodes_being_emptied()) {
         return verdict;
     }
 
     let message = "paused; balancing is off, but KWDB still repairs ranges, and moves relational ones for \
                    constraints, localities or full disks";
     Verdict::stop(StopReason::Suspended, message)
-}
-
-/// Returns the nodes of the current step whose mark a suspension may clear.
-fn nodes_being_emptied(state: &State) -> Vec<NodeId> {
-    let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = state.current_step() else {
-        return Vec::new();
-    };
-    let ours = state.ledger.revocable_marks();
-    nodes.iter().copied().filter(|node| ours.contains(node)).collect()
 }
 
 /// For a pause, recommissions the live leaving nodes, so that KWDB stops moving their replicas. Returns
@@ -133,7 +124,7 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let ledger = &ctx.state.ledger;
 
     // A node that is down stays marked, because otherwise nothing would repair its ranges.
-    let mut marked = nodes_being_emptied(ctx.state);
+    let mut marked = ctx.state.ledger.nodes_being_emptied();
     marked.retain(|node| {
         !is_seen_down(&views, *node) && mark_state(ctx.looked, *node, needed) != MarkState::Clear
     });

@@ -17,6 +17,7 @@ use crate::execute::steps::marks::arrivals;
 use crate::execute::steps::marks::retreat;
 use crate::execute::steps::new_nodes::started::find_new_node;
 use crate::execute::steps::restore_setting;
+use crate::execute::steps::set_setting::switch_balancing_off;
 use crate::execute::steps::stop;
 use crate::execute::steps::vocabulary::names::{name, names, verb};
 use crate::execute::steps::vocabulary::sickness;
@@ -37,10 +38,14 @@ use crate::warning::{Warning, WarningKind};
 const CLEARED_POLL: SignedDuration = SignedDuration::from_millis(500);
 
 pub(in crate::execute) fn build_poll(state: &State, work: &Undoing, at: Timestamp) -> Look {
-    let names: Vec<String> = state.ledger.temporary_settings().into_keys().collect();
+    let mut names: Vec<String> = state.ledger.temporary_settings().into_keys().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
     if !state.ledger.plan.request.options.hooks.is_empty() {
         first.push(Query::Stores);
+    }
+    if must_hold_balancing(state) {
+        names.push(TS_REBALANCE.to_owned());
+        first.push(Query::StoredSettings(vec![TS_REBALANCE.to_owned()]));
     }
     if !names.is_empty() {
         first.push(Query::Settings(names));
@@ -76,6 +81,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdi
 
     // The settings come before the hosts, which may never answer.
     let unfinished = recommission(ctx, &returning)
+        .or_else(|| must_hold_balancing(ctx.state).then(|| switch_balancing_off(ctx))?)
         .or_else(|| record_unnoticed_join(ctx))
         .or_else(|| restore_settings(ctx, work))
         .or_else(|| certify::restore_certificates(ctx))
@@ -107,6 +113,14 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdi
         "{back}{list} was already told to stop, so it stays marked and leaves{}",
         describe_failed_stops(ctx, work)
     ))
+}
+
+/// Returns `true` if a hold has begun, and has yet to switch balancing off. A repair does that by itself.
+fn must_hold_balancing(state: &State) -> bool {
+    let ledger = &state.ledger;
+    let is_switched_off =
+        ledger.held_balancing().is_some() && !ledger.unconfirmed_settings.contains(TS_REBALANCE);
+    ledger.is_data_held() && !is_switched_off && !state.ending.gives_way()
 }
 
 /// Warns of each node that stays marked because it was told to stop, or because its mark was taken over.

@@ -1,13 +1,13 @@
 //! Has KWDB copy a replica again that has arrived short. That writes no row.
 //!
-//! The lease holder sends each copy, so a replica is moved only while a complete one has the lease. Otherwise it
-//! is dropped, which gives its lease away, and KWDB adds another. A range then has only its quorum for a while. So
-//! ranges are cured one at a time, and only while all members are healthy.
+//! A range may have only its quorum [for a while](crate::comparison::recopy). So ranges are cured one at a time, and only
+//! while all members are healthy.
 
 use std::collections::BTreeSet;
 
 use super::stops::{self, wait_until_stalled};
 use crate::comparison::Comparison;
+use crate::comparison::recopy::choose_recopy;
 use crate::execute::state::work::Proving;
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::execute::steps::vocabulary::view::member_problems;
@@ -17,14 +17,12 @@ use crate::observation::health::range_health;
 use crate::observation::{Node, Observation};
 use crate::ports::PortErrorKind;
 use crate::rows::{MoveRow, Query, RangeRow, Rows};
-use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
+use crate::topology::{RangeId, StoreId};
 
 /// The new copy can arrive short too, because KWDB ends a relocation by moving the lease.
 const MOST_TRIES: u32 = 5;
 /// The query lists the ranges that are being copied first.
 const MOST_LISTED: u32 = 64;
-/// With fewer, a range would have no quorum if a drop took one away.
-const LEAST_REPLICAS_TO_DROP: usize = 3;
 
 /// Returns the query for the lease holder of the range whose turn it is.
 pub(super) fn query(work: &Proving) -> Option<Query> {
@@ -78,11 +76,11 @@ pub(super) fn recopy_short_replicas(
 
     // A move that has failed, such as for lack of time, would fail again.
     let may_move = work.tried != Some(id);
-    let Some(act) = choose_recopy(ctx.obs, &row.range, lease, &short, may_move) else {
+    let Some((from, to)) = choose_recopy(ctx.obs, &row.range, lease, &short, may_move) else {
         return Some(give_up(ctx, result));
     };
     work.tried = Some(id);
-    Some(Verdict::Act(act))
+    Some(Verdict::Act(Act::Recopy { range: id, from, to }))
 }
 
 fn is_unsupported(ctx: &Ctx<'_>) -> bool {
@@ -130,45 +128,4 @@ fn find_lease<'a>(ctx: &Ctx<'a>, range: RangeId) -> Option<(&'a MoveRow, StoreId
     });
     let row = rows.find(|row| row.range.range_id == range)?;
     Some((row, row.lease_store?))
-}
-
-/// Returns a way to replace one of the `short` replicas of a range without a copy from any of them.
-fn choose_recopy(
-    obs: &Observation,
-    range: &RangeRow,
-    lease: StoreId,
-    short: &[&Node],
-    may_move: bool,
-) -> Option<Act> {
-    let from = short.first()?;
-    let is_short = |store: &StoreId| short.iter().any(|node| node.stores.contains_key(store));
-    let recopy = |to| Act::Recopy { range: range.range_id, from: from.id, to };
-
-    if may_move
-        && !is_short(&lease)
-        && let Some(store) = find_free_store(obs, range, from)
-    {
-        return Some(recopy(store));
-    }
-
-    // After a drop the lease is on any holder, so a second short replica could send the next copy.
-    if short.len() > 1 || range.replicas.len() < LEAST_REPLICAS_TO_DROP {
-        return None;
-    }
-    // KWDB recognizes another holder only if its node and its store have the same id.
-    let has_id_of_node =
-        |store: &StoreId| obs.node_of_store(*store).is_some_and(|node| node.id == NodeId(store.0));
-    range.replicas.iter().copied().find(|store| !is_short(store) && has_id_of_node(store)).map(recopy)
-}
-
-/// Returns a store that can take the replica of `from`, so that the range stays spread over as many localities.
-fn find_free_store(obs: &Observation, range: &RangeRow, from: &Node) -> Option<StoreId> {
-    let first_tier = |node: &Node| node.locality.known()?.tiers().first().cloned();
-    let holders = range.replicas.iter().filter_map(|store| obs.node_of_store(*store));
-    let taken = Vec::from_iter(holders.filter(|node| node.id != from.id).map(first_tier));
-
-    let free = obs.of_class(NodeClass::Member).filter(|node| !node.holds(range));
-    let fitting = free.filter(|node| node.locality == from.locality || !taken.contains(&first_tier(node)));
-    let stores = fitting.flat_map(|node| node.stores.values());
-    Some(stores.max_by_key(|store| store.status.available)?.id)
 }

@@ -2,9 +2,10 @@
 //!
 //! It counts whatever has no [good count](crate::comparison::EqualRanges): before it lets data move, before each
 //! further round, and before it ends. Each of these moments enters the same [stage](prove). While data moves, it
-//! also samples the replicas that have arrived.
+//! also samples the replicas that have arrived, and watches for a reason to [hold] the data.
 
 mod cure;
+pub(in crate::execute) mod hold;
 pub(in crate::execute) mod prove;
 pub(in crate::execute) mod repair;
 pub(in crate::execute) mod stops;
@@ -22,7 +23,8 @@ pub(in crate::execute) fn is_due(state: &State, obs: &Observation) -> bool {
     let State { comparisons, ledger, .. } = state;
     let is_proven = comparisons.has_proof_for(&ledger.plan.steps, ledger.cursor)
         && comparisons.find_fallen(obs).is_empty();
-    let is_needed = comparisons.are_needed() || ledger.held_balancing().is_some();
+    let is_needed =
+        comparisons.are_needed() || ledger.held_balancing().is_some() || ledger.holds_balancing_for_rows();
     is_needed && ledger.may_count() && !is_proven
 }
 

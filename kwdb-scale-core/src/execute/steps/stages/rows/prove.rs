@@ -6,6 +6,7 @@
 
 use jiff::Timestamp;
 
+use super::hold;
 use super::stops::{self, wait_until_stalled};
 use super::{cure, repair};
 use crate::comparison::{Comparison, Effort};
@@ -13,13 +14,13 @@ use crate::execute::event::{Look, Progress};
 use crate::execute::state::work::Proving;
 use crate::execute::state::{Occasion, Stage, State};
 use crate::execute::steps::restore_setting::ensure_restored;
-use crate::execute::steps::set_setting::ensure_set;
+use crate::execute::steps::set_setting::switch_balancing_off;
 use crate::execute::steps::vocabulary::names::{name, names};
-use crate::execute::steps::vocabulary::setting::{current_value, unless_done};
-use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
+use crate::execute::steps::vocabulary::setting::unless_done;
+use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict, fallen_members};
 use crate::execute::steps::vocabulary::view::{count_usable_members, health_problems, poll_gateways};
 use crate::fact::Fact;
-use crate::journal::{Record, Stopped};
+use crate::journal::Record;
 use crate::observation::full_survey;
 use crate::policy::{MIN_MEMBERS, TS_REBALANCE};
 use crate::rows::Query;
@@ -50,21 +51,35 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, work: &mut Proving) -> Verdi
         return repair::finish_urgent_part(ctx);
     }
 
-    match prove(ctx, work, occasion) {
+    let holding = if occasion == Occasion::Hold { hold_still(ctx, work) } else { None };
+    match holding.unwrap_or_else(|| prove(ctx, work, occasion)) {
         Verdict::Stop(stopped) if ctx.state.is_repair() => repair::give_up_proof(ctx, stopped),
-        // A stop would leave the node marked, and KWDB would go on emptying it without supervision.
-        Verdict::Stop(stopped) if occasion == Occasion::Midway => {
-            ctx.state.comparisons.end_midway_counts();
-            go_on_unproven(ctx, stopped)
-        }
+        // A stop would leave the node marked, and KWDB would go on emptying it.
+        Verdict::Stop(stopped) if occasion == Occasion::Midway => hold::begin(ctx, stopped.message),
         verdict => verdict,
     }
 }
 
-fn go_on_unproven(ctx: &mut Ctx<'_>, stopped: Stopped) -> Verdict {
-    ctx.state.comparisons.put_result_aside();
-    ctx.note(stopped.message.clone());
-    Verdict::Done(stopped.message)
+/// Returns `None` once no data moves, and the hold may count.
+fn hold_still(ctx: &mut Ctx<'_>, work: &mut Proving) -> Option<Verdict> {
+    if !ctx.state.ledger.is_data_held() {
+        let is_accepted = ctx.state.ledger.ignores_short_replicas();
+        return is_accepted.then(|| Verdict::Done("the risk of short replicas is accepted".to_owned()));
+    }
+    if let Some(verdict) = hold::stop_moves(ctx) {
+        return Some(verdict);
+    }
+
+    if ctx.state.ledger.only_holds() {
+        return Some(Verdict::Stop(stops::for_cure(ctx.state)));
+    }
+    if let Some(member) = ctx.state.returns.find_crashing(MOST_FALLS) {
+        return Some(Verdict::Stop(stops::for_crash_loop(ctx.state, member)));
+    }
+
+    // A member that is down may have the only complete replicas.
+    work.awaited = fallen_members(ctx);
+    None
 }
 
 fn prove(ctx: &mut Ctx<'_>, work: &mut Proving, occasion: Occasion) -> Verdict {
@@ -83,10 +98,7 @@ fn prove(ctx: &mut Ctx<'_>, work: &mut Proving, occasion: Occasion) -> Verdict {
                 Verdict::Again
             })
         }
-        None if occasion == Occasion::Midway => {
-            let restoring = if ctx.state.ledger.is_balancing_held() { None } else { restore_balancing(ctx) };
-            restoring.unwrap_or_else(|| Verdict::Done("the short copies are replaced".to_owned()))
-        }
+        None if occasion == Occasion::Midway => Verdict::Done("the short copies are replaced".to_owned()),
         Some((result, effort)) => judge(ctx, work, occasion, &result, effort),
         None => compare_once_members_are_up(ctx, work),
     }
@@ -129,16 +141,20 @@ fn judge(
         return outrun_changes(ctx, work, result);
     }
 
-    if let Some(verdict) = release_balancing(ctx, result, effort) {
+    let is_only_leaving_short = is_cured_by_plan && !result.short.is_empty() && !result.awaits_health;
+    if occasion == Occasion::Hold && is_only_leaving_short {
+        ctx.records.push(Record::HoldEnded);
+    } else if let Some(verdict) = release_balancing(ctx, result, effort) {
         return verdict;
     }
-    let is_current = is_judged_here || result.changed.is_empty();
+    let is_current = result.changed.is_empty() || (is_judged_here && occasion != Occasion::Hold);
     ctx.state.comparisons.keep_proof(ctx.state.ledger.cursor, is_current);
     Verdict::Done("the rows of time-series replicas are compared".to_owned())
 }
 
 fn restore_balancing(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    if !ctx.state.ledger.holds_balancing_for_rows() {
+    // A pause still needs it off.
+    if !ctx.state.ledger.holds_balancing_for_rows() || ctx.state.ledger.suspended.is_some() {
         return None;
     }
     unless_done(ensure_restored(ctx, TS_REBALANCE))
@@ -151,9 +167,14 @@ fn release_balancing(ctx: &mut Ctx<'_>, result: &Comparison, effort: Effort) -> 
     let has_doubts = result.differing().next().is_some() || !result.failed.is_empty() || result.awaits_health;
     if needs_proof && (has_doubts || !effort.is_proof()) {
         let stopped = stops::until_healthy(ctx.state, &result.to_string());
-        return ctx.state.is_repair().then_some(Verdict::Stop(stopped));
+        return (ctx.state.is_repair() || ledger.is_data_held()).then_some(Verdict::Stop(stopped));
     }
 
+    // The hold would switch balancing off again.
+    if ledger.is_data_held() {
+        ctx.records.push(Record::HoldEnded);
+        return Some(Verdict::Again);
+    }
     if let Some(verdict) = repair::prepare_for_balance(ctx).or_else(|| restore_balancing(ctx)) {
         return Some(verdict);
     }
@@ -173,14 +194,6 @@ fn has_passing_gap(ctx: &Ctx<'_>, result: &Comparison) -> bool {
 /// Balancing could copy a short replica, and then drop a complete one.
 fn cure_with_balancing_off(ctx: &mut Ctx<'_>, work: &mut Proving, result: &Comparison) -> Option<Verdict> {
     switch_balancing_off(ctx).or_else(|| cure::recopy_short_replicas(ctx, work, result))
-}
-
-fn switch_balancing_off(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    // Old releases lack the setting.
-    if current_value(ctx, TS_REBALANCE) == Some(None) {
-        return None;
-    }
-    unless_done(ensure_set(ctx, TS_REBALANCE, "false"))
 }
 
 fn outrun_changes(ctx: &mut Ctx<'_>, work: &mut Proving, result: &Comparison) -> Verdict {
@@ -266,7 +279,7 @@ fn compare_once_members_are_up(ctx: &mut Ctx<'_>, work: &mut Proving) -> Verdict
     give_up_on(
         ctx,
         missing,
-        format!("{member} went down while the rows were compared, and is not back after {limit:#}"),
+        format!("the rows cannot be compared, because {member} went down, and is not back after {limit:#}"),
     )
 }
 

@@ -1,15 +1,19 @@
 //! The stops of an operation whose rows cannot be proven, each with its cure.
 
+use std::collections::BTreeSet;
+
 use crate::assess::{Finding, advise_longer_counts, advise_rewrite};
 use crate::comparison::{
-    CRASH_CHECK, Comparison, Crash, describe_failures, describe_loss, describe_suspicion,
+    CRASH_CHECK, Comparison, Crash, describe_failures, describe_loss, describe_suspicion, live_voters,
 };
 use crate::execute::state::State;
+use crate::execute::steps::vocabulary::names::name;
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::journal::{StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::Step;
-use crate::topology::NodeClass;
+use crate::request::SHORT_REPLICAS_RISK;
+use crate::topology::{NodeClass, NodeId};
 
 /// Returns the stop for the members that a count has crashed, unless `obs` shows that they have been removed.
 pub(in crate::execute) fn for_crashes(state: &State, obs: Option<&Observation>) -> Option<Stopped> {
@@ -31,11 +35,45 @@ pub(in crate::execute) fn for_crashes(state: &State, obs: Option<&Observation>) 
 }
 
 pub(super) fn for_short_replicas(state: &State, obs: &Observation, result: &Comparison) -> Stopped {
-    let advice = match advise_rewrite(obs) {
-        Some(rewrite) => format!("{rewrite}; then resume"),
-        None => "undo this operation, which leaves time-series balancing off; then plan again".to_owned(),
+    let advice = match (advise_rewrite(obs), find_trustworthy(obs, result)) {
+        (Some(_), Some(nodes)) => format!(
+            "the copies have arrived short, so restore their rows from the other replicas: kwscale rewrite-rows \
+             --trust {nodes}; then resume"
+        ),
+        (Some(rewrite), None) => format!("{rewrite}; then resume"),
+        (None, _) => {
+            "undo this operation, which leaves time-series balancing off; then plan again".to_owned()
+        }
     };
     stop(state, StopReason::ShortReplica, &describe_loss(&result.short), list(state, &result.short), advice)
+}
+
+/// Lists the nodes with the complete replicas, if all short ones are known to have arrived so.
+fn find_trustworthy(obs: &Observation, result: &Comparison) -> Option<String> {
+    if !result.short_in_doubt().is_empty() {
+        return None;
+    }
+
+    let mut nodes = BTreeSet::new();
+    for range in result.short_copies.iter().filter_map(|id| obs.range(*id)) {
+        let is_short = |node: &NodeId| {
+            result.differing().any(|replica| (replica.range, replica.node) == (range.range_id, *node))
+        };
+        nodes.extend(live_voters(obs, range).into_iter().filter(|node| !is_short(node)));
+    }
+    (!nodes.is_empty()).then(|| Vec::from_iter(nodes.iter().map(|node| node.0.to_string())).join(","))
+}
+
+pub(super) fn for_cure(state: &State) -> Stopped {
+    let advice = "let kwscale rewrite-rows finish; then resume".to_owned();
+    stop(state, StopReason::ShortReplica, "the data is held still for a cure of the rows", Vec::new(), advice)
+}
+
+pub(super) fn for_crash_loop(state: &State, member: NodeId) -> Stopped {
+    let member = name(&state.ledger, member);
+    let why = format!("{member} keeps crashing, and may lose rows each time");
+    let advice = format!("find out why {member} fails, and fix or replace it; then resume");
+    stop(state, StopReason::GateClosed, &why, Vec::new(), advice)
 }
 
 pub(super) fn for_suspicion(state: &State, result: &Comparison) -> Stopped {
@@ -111,5 +149,12 @@ fn stop(state: &State, reason: StopReason, why: &str, evidence: Vec<String>, adv
     } else {
         (reason, why.to_owned())
     };
-    Stopped { reason, message, evidence, next: vec![advice] }
+
+    let mut next = vec![advice];
+    if state.ledger.is_data_held() && state.ledger.plan.request.operation.has_risk(SHORT_REPLICAS_RISK) {
+        next.push(format!(
+            "or, to accept that the last copy of some rows may be deleted, resume with --accept {SHORT_REPLICAS_RISK}"
+        ));
+    }
+    Stopped { reason, message, evidence, next }
 }

@@ -1,0 +1,102 @@
+//! Journals and performs what a cure of the rows does to time-series balancing, outside any run.
+//!
+//! The cure keeps no lock, so that a repair never waits for it. Its hold is therefore a journal that has ended at once,
+//! with a plan that has no steps. The caller holds the lock during each call.
+
+use super::settings::restore;
+use crate::journal::{Act, ActResult, End, JournalRecord, Ledger, Purpose, Record, Stopped};
+use crate::observation::Observation;
+use crate::plan::Plan;
+use crate::policy::TS_REBALANCE;
+use crate::ports::{PortError, Ports};
+use crate::rows::{Query, Rows};
+
+const PROVEN: &str = "the replicas of all time-series ranges are equal";
+
+/// Switches balancing off, and [holds](Ledger::held_balancing) it in the empty journal of `ports`.
+pub async fn hold_balancing(plan: Plan, ports: &Ports, obs: &Observation) -> Result<(), PortError> {
+    let name = TS_REBALANCE.to_owned();
+    let mut records = vec![Record::Begun { plan: Box::new(plan) }, Record::Admitted, Record::BalancingHeld];
+
+    let answer = ports.facts.fetch(&obs.gateway, &Query::StoredSettings(vec![name.clone()])).await?;
+    if let Rows::Settings(mut rows) = answer.rows {
+        records.push(Record::SettingFound { name: name.clone(), stored: rows.pop().map(|row| row.value) });
+    }
+
+    // The end comes before the write, so that a kill leaves nothing to resume. A setting that is on has no holder.
+    let act = Act::SetSetting { name, value: "false".to_owned(), old: Some("true".to_owned()) };
+    records.extend(as_performed(0, act));
+    records.push(Record::Ended {
+        end: End::Done(vec![format!("{TS_REBALANCE} is false until the rows are proven")]),
+    });
+    append(ports, records).await?;
+
+    ports.settings.set(&obs.gateway, TS_REBALANCE, "false").await
+}
+
+/// Restores the balancing of a `holder` that has ended. Records that in the empty journal of `ports`, so that a user who
+/// switches it off later keeps it off.
+pub async fn release_balancing(
+    holder: &Ledger,
+    plan: Plan,
+    ports: &Ports,
+    obs: &Observation,
+) -> Result<(), PortError> {
+    if let Some(value) = holder.held_balancing().and_then(|saved| saved.old) {
+        restore(holder, &*ports.settings, &obs.gateway, TS_REBALANCE, &value).await?;
+    }
+
+    let end = End::Done(vec![PROVEN.to_owned(), format!("{TS_REBALANCE} is as before")]);
+    let proof = Record::RowsProven { is_complete: true };
+    append(
+        ports,
+        vec![Record::Begun { plan: Box::new(plan) }, Record::Admitted, proof, Record::Ended { end }],
+    )
+    .await
+}
+
+/// Ends the hold of an operation that has `stopped`, and whose journal `ports` has. It stays stopped. Returns `true` if
+/// that has restored balancing, which a pause or the plan may still need off.
+pub async fn end_hold(
+    ledger: &Ledger,
+    stopped: &Stopped,
+    by: String,
+    ports: &Ports,
+    obs: &Observation,
+) -> Result<bool, PortError> {
+    let mut records = vec![Record::ResumedTo { purpose: Purpose::Hold, by, seen: None }];
+
+    // The proof covers the restarts so far.
+    let restarted = ledger.find_restarted(obs).into_iter();
+    let starts = restarted.filter_map(|(node, _)| Some((node.id, *node.started_at.known()?))).collect();
+    records.push(Record::Started { starts });
+
+    let is_ours_to_restore = ledger.holds_balancing_for_rows() && ledger.suspended.is_none();
+    let first_value = ledger.saved.get(TS_REBALANCE).and_then(|saved| saved.old.clone());
+    let first_value = first_value.filter(|_| is_ours_to_restore);
+    if let Some(value) = first_value.clone() {
+        restore(ledger, &*ports.settings, &obs.gateway, TS_REBALANCE, &value).await?;
+        records.extend(as_performed(
+            ledger.cursor,
+            Act::RestoreSetting { name: TS_REBALANCE.to_owned(), value },
+        ));
+    }
+
+    let message = format!("it has waited for a cure of the rows, and {PROVEN} now");
+    let stopped = Stopped { next: vec!["resume it".to_owned()], ..Stopped::new(stopped.reason, message) };
+    records.extend([Record::RowsProven { is_complete: true }, Record::Ended { end: End::Stopped(stopped) }]);
+    append(ports, records).await?;
+    Ok(first_value.is_some())
+}
+
+fn as_performed(step: usize, act: Act) -> [Record; 2] {
+    [Record::Intent { step, act }, Record::Outcome { step, result: ActResult::Done("set".to_owned()) }]
+}
+
+async fn append(ports: &Ports, records: Vec<Record>) -> Result<(), PortError> {
+    let next = ports.journal.records().await?.len() as u64 + 1;
+    for (seq, record) in (next..).zip(records) {
+        ports.journal.append(&JournalRecord { seq, at: ports.clock.now(), record }).await?;
+    }
+    Ok(())
+}
