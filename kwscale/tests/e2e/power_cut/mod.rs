@@ -74,7 +74,7 @@ pub(crate) fn interrupted_rewrite_restores_its_setting(case: &Case) {
     site.start(&MEMBERS);
     site.await_short_nodes(&[2, 3]);
     site.lab.kwscale(&["rewrite-rows"]).exit(USAGE).says(&[
-        "only compares",
+        "only switches balancing off",
         "plant.meters",
         "DELETE",
         "--yes",
