@@ -96,7 +96,9 @@ fn detached_scale_in_outlives_the_login(fleet: &Fleet<'_>) {
 }
 
 fn db4_rejoins_without_a_new_installation(fleet: &Fleet<'_>) {
-    let plan = fleet.plan("scale-out db4 --install --wipe-old-data --no-await-balance").stdout;
+    let plan = fleet
+        .plan("scale-out db4 --install --wipe-old-data --no-await-balance --accept uncounted-copies")
+        .stdout;
     assert!(!plan.contains("install KWDB"), "the host is installed already");
     let token = plan.split_whitespace().find(|word| word.starts_with("clear-")).unwrap();
     fleet.ops(&format!("kwscale apply plan.json --yes --consent {token}")).exit(0);

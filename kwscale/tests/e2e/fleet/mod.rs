@@ -27,7 +27,7 @@ const MEMBERS: [&str; 3] = ["db1", "db2", "db3"];
 const SECRET: &str = "not-for-plans-or-journals";
 /// The exit code of `grep` if it finds nothing.
 const NO_MATCH: i32 = 1;
-const INSTALL: &str = "--install --certificates issue --no-await-balance";
+const INSTALL: &str = "--install --certificates issue --no-await-balance --accept uncounted-copies";
 /// Prints a host's accounts, and every file that an installation could change.
 const STATE: &str = "cat /etc/passwd /etc/group /etc/shadow /etc/sudoers /proc/sys/vm/max_map_count; \
     find /etc /home /opt /usr/local /usr/bin /usr/lib/lib* /var/lib ! -path '/var/lib/s[uy]*' ! -path '/var/lib/docker/*' ! -path '/var/lib/containerd/*' ! -name '*-' ! -name .pwd.lock \
