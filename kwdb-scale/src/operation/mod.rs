@@ -36,5 +36,6 @@ pub(crate) use lock::HeldLock;
 pub use outcome::{Proof, Stopped};
 pub(crate) use recommission::find_node;
 pub use recommission::{Recommission, Recommissioned};
+pub(crate) use repair::CURE_LOCK_LABEL;
 pub use resume::ResumeOptions;
 pub use unfinished::Unfinished;

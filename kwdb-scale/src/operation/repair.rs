@@ -22,8 +22,9 @@ use super::pause_request::POLL;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
-use crate::rewrite::LOCK_LABEL;
 
+/// A repair that finds the lock under this label only has to wait for a moment.
+pub(crate) const CURE_LOCK_LABEL: &str = "a cure of rows";
 /// A repair waits this long for an older operation to be undone.
 const UNDO_DEADLINE: Duration = Duration::from_secs(180);
 /// The deadline for each hook during that undo.
@@ -111,7 +112,7 @@ impl Cluster {
 
     async fn is_locked_by_cure(&self) -> bool {
         let holder = self.ports().lock.holder().await.ok().flatten();
-        holder.is_some_and(|holder| holder.contains(LOCK_LABEL))
+        holder.is_some_and(|holder| holder.contains(CURE_LOCK_LABEL))
     }
 
     async fn is_run_only_holding(&self) -> bool {

@@ -14,9 +14,7 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past, truncate_name};
 use crate::inspect::rows::Seen;
-
-/// A repair that finds the lock under this label only has to wait for a moment.
-pub(crate) const LOCK_LABEL: &str = "a cure of rows";
+use crate::operation::CURE_LOCK_LABEL;
 
 impl Cluster {
     /// Follows a rewrite that has left the tables of `seen` equal.
@@ -96,7 +94,7 @@ impl Cluster {
         &self,
         work: impl AsyncFnOnce() -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let lock = self.lock_for_repair(LOCK_LABEL).await?;
+        let lock = self.lock_for_repair(CURE_LOCK_LABEL).await?;
         let result = work().await;
         lock.unlock().await;
         result

@@ -35,7 +35,6 @@ use kwdb_scale_core::topology::{ClusterId, NodeClass};
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
-pub(crate) use self::balancing::LOCK_LABEL;
 pub use self::doubt::{Doubt, DoubtKind};
 pub use self::outcome::{RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable};
 pub use self::power_cut::{CureOptions, Cured};
