@@ -50,12 +50,12 @@ impl CureOptions {
 pub struct Cured {
     /// The comparison before the first write.
     pub seen: RowStatus,
-    /// What was written, and what is left to a person. `None` if the cure was declined.
+    /// The written rows and the remaining differences. `None` if the cure was declined.
     pub rewritten: Option<Rewritten>,
 }
 
 impl Cured {
-    /// Returns `true` if all replicas are equal, and nothing is held for them any more.
+    /// Returns `true` if all replicas are equal, and the cure has ended its hold.
     pub fn is_complete(&self) -> bool {
         self.rewritten.as_ref().is_some_and(|rewritten| rewritten.is_complete() && rewritten.are_all_proven)
     }

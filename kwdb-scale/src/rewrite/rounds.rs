@@ -192,10 +192,10 @@ impl Rounds {
             Mutex::new(VecDeque::from_iter(open.filter_map(|(id, tally)| Some((*targets.get(id)?, tally)))));
         let next_table = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
 
+        let watch = &self.watch;
         let mut turns = Vec::new();
         for sessions in &mut self.workers {
-            let (watch, work, next_table) = (&self.watch, &work, &next_table);
-            turns.push(async move {
+            turns.push(async {
                 while let Some((target, tally)) = next_table() {
                     let result = work(Statements { watch, sessions, target }, tally).await;
                     result.or_else(|setback| tally.note_setback(setback))?;

@@ -72,21 +72,24 @@ pub async fn end_hold(
     records.push(Record::Started { starts });
 
     let is_ours_to_restore = ledger.holds_balancing_for_rows() && ledger.suspended.is_none();
-    let first_value = ledger.saved.get(TS_REBALANCE).and_then(|saved| saved.old.clone());
-    let first_value = first_value.filter(|_| is_ours_to_restore);
-    if let Some(value) = first_value.clone() {
+    let mut has_restored = false;
+    if is_ours_to_restore
+        && let Some(saved) = ledger.saved.get(TS_REBALANCE)
+        && let Some(value) = saved.old.clone()
+    {
         restore(ledger, &*ports.settings, &obs.gateway, TS_REBALANCE, &value).await?;
         records.extend(as_performed(
             ledger.cursor,
             Act::RestoreSetting { name: TS_REBALANCE.to_owned(), value },
         ));
+        has_restored = true;
     }
 
     let message = format!("it has waited for a cure of the rows, and {PROVEN} now");
     let stopped = Stopped { next: vec!["resume it".to_owned()], ..Stopped::new(stopped.reason, message) };
     records.extend([Record::RowsProven { is_complete: true }, Record::Ended { end: End::Stopped(stopped) }]);
     append(ports, records).await?;
-    Ok(first_value.is_some())
+    Ok(has_restored)
 }
 
 fn as_performed(step: usize, act: Act) -> [Record; 2] {
