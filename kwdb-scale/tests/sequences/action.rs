@@ -183,6 +183,8 @@ pub(crate) enum Fault {
     Returns(NodeId),
     /// The node loses its power and the rows of its time-series replicas, and is back at once.
     LosesRows(NodeId),
+    /// Like `LosesRows` for two nodes at once, so that one move can take the last complete replica of a range.
+    BothLoseRows(NodeId, NodeId),
     /// A person writes the time-series rows again.
     RowsAreRewritten,
     HookFails(Hook),

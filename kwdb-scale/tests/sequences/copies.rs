@@ -9,19 +9,13 @@ use crate::nodes::Node;
 use crate::outcomes::Outcome;
 use crate::probe::Probe;
 
-/// The short replicas that the model has shown during the current run. After a power cut, invariant 24 takes over.
+/// The short replicas that the model has shown during the current run.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     /// The ranges without a complete replica, if no other replica was short when the run began.
     lost_at_start: Option<Vec<RangeId>>,
     /// The replicas that were short when the last step began.
     short_before_end: Vec<(RangeId, NodeId)>,
-}
-
-impl Copies {
-    pub(crate) fn forget_run(&mut self) {
-        *self = Self::default();
-    }
 }
 
 impl Probe {
@@ -31,7 +25,8 @@ impl Probe {
         let is_exempt =
             ledger.plan.request.operation.is_repair() || ledger.accepted().contains("replica-rows");
         if is_exempt || self.are_all_copies_foreign(&ledger.plan) {
-            return self.record().copies.forget_run();
+            self.record().copies = Copies::default();
+            return;
         }
 
         let short = self.world.cluster().short_replicas();
@@ -65,7 +60,9 @@ impl Probe {
         let Copies { lost_at_start, short_before_end } = std::mem::take(&mut self.record().copies);
         let Some(lost_at_start) = lost_at_start else { return };
 
-        if let Some(range) = lost.iter().find(|range| !lost_at_start.contains(range)) {
+        let power_cut = self.record().power_cut.clone();
+        let is_ours = |range: &&RangeId| !lost_at_start.contains(range) && !power_cut.excuses(**range);
+        if let Some(range) = lost.iter().find(is_ours) {
             self.fail(format!("21: {range} has lost its last complete replica"));
         }
 

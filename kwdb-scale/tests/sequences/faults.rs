@@ -35,6 +35,9 @@ impl Scene {
                 false
             }
             Fault::LosesRows(id) => self.setup.has(Feature::TimeSeries) && members.contains(&id),
+            Fault::BothLoseRows(one, other) => {
+                is_whole && [one, other].iter().all(|id| self.is_possible(Fault::LosesRows(*id)))
+            }
             Fault::RowsAreRewritten => self.setup.has(Feature::TimeSeries),
             Fault::Returns(id) => dead.contains(&id) && !self.lost.contains(&id),
             Fault::DecommissionByHand(id) => {
@@ -63,7 +66,8 @@ impl Scene {
                 self.lose(id);
             }
             Fault::HostIsLost(host) => self.lose_host(host),
-            Fault::LosesRows(id) => self.cut_power(id),
+            Fault::LosesRows(id) => self.cut_power(&[id]),
+            Fault::BothLoseRows(one, other) => self.cut_power(&[one, other]),
             Fault::RowsAreRewritten => self.probe.rewrite_rows(),
             Fault::Returns(id) => self.restart(id),
             Fault::HookFails(hook) => self.probe.record().failing_hook = Some(hook),
@@ -91,13 +95,17 @@ impl Scene {
         });
     }
 
-    fn cut_power(&self, id: NodeId) {
-        self.kill(id);
-        self.probe.lose_rows(id);
-        self.restart(id);
+    fn cut_power(&self, ids: &[NodeId]) {
+        for id in ids {
+            self.kill(*id);
+            self.probe.lose_rows(*id);
+        }
+        // Beside another member that is down, the cluster answers nobody until one is back.
+        let downtime = if self.ids(Node::is_dead).len() > 1 { 15 } else { 2 };
 
-        // Beside a dead member, the cluster answers nobody until this one is back.
-        let downtime = if self.ids(|node| node.is_dead() && node.id != id).is_empty() { 2 } else { 15 };
+        for id in ids {
+            self.restart(*id);
+        }
         self.world.advance(Duration::from_secs(downtime));
     }
 

@@ -31,6 +31,7 @@ pub(crate) struct Generator {
     risks: Random,
     /// Likewise chooses where the job of the pipe runs.
     pipe: Random,
+    shared_cuts: Random,
     turns_left: usize,
 }
 
@@ -47,6 +48,7 @@ impl Generator {
             calls: Random::new(seed.rotate_left(48) ^ 3),
             comparison: Random::new(seed.rotate_left(40) ^ 6),
             risks: Random::new(seed.rotate_left(24) ^ 7),
+            shared_cuts: Random::new(seed.rotate_left(28) ^ 12),
             pipe: Random::new(seed.rotate_left(20) ^ 11),
             turns_left,
         }
@@ -346,6 +348,16 @@ impl Generator {
     }
 
     fn choose_loss_of_rows_during(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
+        let mut victims = scene.ids(|node| node.is_member() && !plan.change.remove.contains(&node.id));
+        if let Some(one) = self.shared_cuts.pick(&victims)
+            && scene.setup.has(Feature::TimeSeries)
+            && self.shared_cuts.one_in(3)
+        {
+            victims.retain(|other| *other != one);
+            let fault = Fault::BothLoseRows(one, self.shared_cuts.pick(&victims)?);
+            return Some(after_any_step(&mut self.shared_cuts, plan, fault));
+        }
+
         let fault = self.choose_loss_of_rows(scene)?;
         Some(after_any_step(&mut self.lost_rows, plan, fault))
     }

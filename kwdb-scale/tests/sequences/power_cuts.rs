@@ -4,16 +4,17 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::core::journal::Record;
+use kwdb_scale::NodeId;
+use kwdb_scale::core::journal::{Ledger, Record};
 use kwdb_scale::core::policy::TS_REBALANCE;
-use kwdb_scale::core::rows::{Query, Rows};
+use kwdb_scale::core::rows::{Query, RangeRow, Rows};
 use kwdb_scale::core::topology::RangeId;
 
 use crate::nodes::Node;
 use crate::outcomes::Outcome;
 use crate::probe::Probe;
 
-/// A poll has shown the restart by then, and the hold has taken effect.
+/// The recommission and the setting of a hold have taken effect by then.
 const TIME_TO_HOLD: SignedDuration = SignedDuration::from_secs(10);
 const REPLICAS: usize = 3;
 
@@ -21,12 +22,27 @@ const REPLICAS: usize = 3;
 pub(crate) enum PowerCut {
     #[default]
     None,
-    Unseen {
-        watched_since: Timestamp,
-    },
-    Seen {
-        excused: BTreeSet<RangeId>,
-    },
+    Unseen(NodeId),
+    Seen(Watch),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Watch {
+    node: NodeId,
+    /// The time since which nothing has kept the operation from holding the data.
+    may_hold_since: Timestamp,
+    was_data_still: bool,
+    excused: BTreeSet<RangeId>,
+}
+
+impl PowerCut {
+    pub(crate) fn excuses(&self, range: RangeId) -> bool {
+        match self {
+            Self::None => false,
+            Self::Unseen(_) => true,
+            Self::Seen(watch) => watch.excused.contains(&range),
+        }
+    }
 }
 
 impl Probe {
@@ -34,33 +50,57 @@ impl Probe {
         if matches!(entry, Record::DataHeld { .. }) {
             self.record().outcomes.push(Outcome::DataHeld);
         }
-        if matches!(self.record().power_cut, PowerCut::None) {
-            return;
+
+        let ledger = self.record().running().ledger.clone();
+        let power_cut = self.record().power_cut.clone();
+        let is_new_run = matches!(entry, Record::Begun { .. }) || entry.resumes();
+        let judged = match power_cut {
+            PowerCut::None => PowerCut::None,
+            PowerCut::Seen(watch) if !has_accepted_loss(&ledger) && !is_new_run => self.judge(watch, &ledger),
+            // Nobody has watched between two runs.
+            PowerCut::Seen(Watch { node, .. }) | PowerCut::Unseen(node) => {
+                self.look_for_restart(node, entry, &ledger)
+            }
+        };
+        self.record().power_cut = judged;
+    }
+
+    /// The counts before an admission show the loss, and a journal that holds the data knows of it.
+    fn look_for_restart(&self, node: NodeId, entry: &Record, ledger: &Ledger) -> PowerCut {
+        let is_seen = match entry {
+            Record::Started { starts } => starts.contains_key(&node),
+            Record::Admitted => true,
+            _ => ledger.why_data_is_held().is_some(),
+        };
+        if !is_seen || !ledger.admitted || has_accepted_loss(ledger) {
+            return PowerCut::Unseen(node);
         }
 
-        // Nobody has watched before this run.
-        let is_new_run = matches!(entry, Record::Begun { .. }) || entry.resumes();
-        if self.may_lose_replicas() || (is_new_run && !self.is_data_still()) {
-            self.record().power_cut = PowerCut::Unseen { watched_since: self.world.now() };
-            return;
+        let mut excused = self.ranges_lost_or_in_motion();
+        excused.extend(self.ranges_that_no_setting_stops(ledger));
+        let may_hold_since = self.world.now();
+        PowerCut::Seen(Watch { node, may_hold_since, was_data_still: self.is_data_still(), excused })
+    }
+
+    fn judge(&self, mut watch: Watch, ledger: &Ledger) -> PowerCut {
+        let now = self.world.now();
+        if self.are_our_calls_lost() {
+            watch.may_hold_since = now;
         }
+
+        let is_hold_on_its_way =
+            ledger.why_data_is_held().is_some() && now <= watch.may_hold_since + TIME_TO_HOLD;
+        if is_hold_on_its_way && !watch.was_data_still {
+            watch.excused.extend(self.ranges_lost_or_in_motion());
+        }
+        watch.excused.extend(self.ranges_that_no_setting_stops(ledger));
+        watch.was_data_still = self.is_data_still();
 
         let lost = self.world.cluster().ranges_without_complete_replica();
-        let power_cut = self.record().power_cut.clone();
-        match power_cut {
-            PowerCut::Seen { excused } => {
-                if let Some(range) = lost.iter().find(|range| !excused.contains(range)) {
-                    self.fail(format!("24: {range} has lost its last complete replica after a power cut"));
-                }
-            }
-            PowerCut::Unseen { watched_since }
-                if watched_since + TIME_TO_HOLD < self.world.now() || self.is_data_still() =>
-            {
-                let excused = lost.into_iter().chain(self.ranges_in_motion()).collect();
-                self.record().power_cut = PowerCut::Seen { excused };
-            }
-            _ => {}
+        if let Some(range) = lost.iter().find(|range| !watch.excused.contains(range)) {
+            self.fail(format!("24: {range} has lost its last complete replica after a power cut"));
         }
+        PowerCut::Seen(watch)
     }
 
     fn is_data_still(&self) -> bool {
@@ -68,30 +108,49 @@ impl Probe {
         !is_balancing && !self.nodes().iter().any(Node::is_leaving)
     }
 
-    /// A repair comes first, and no setting stops KWDB's own, or a decommission that is not this operation's.
-    fn may_lose_replicas(&self) -> bool {
-        let ledger = self.record().running().ledger.clone();
-        let is_beyond_us = |node: &Node| {
-            node.is_dead() || (node.is_leaving() && !ledger.nodes_being_emptied().contains(&node.id))
-        };
-
-        ledger.plan.request.operation.is_repair()
-            || ledger.accepted().contains("replica-rows")
-            || !ledger.admitted
-            || !ledger.plan.has_counted_rows()
-            || self.is_network_disturbed()
-            || self.nodes().iter().any(is_beyond_us)
+    fn are_our_calls_lost(&self) -> bool {
+        let now = self.world.now();
+        let record = self.record();
+        record.failing_calls.is_some() || now < record.network.hidden_until + TIME_TO_HOLD
     }
 
-    fn ranges_in_motion(&self) -> Vec<RangeId> {
-        let addresses = self.nodes().into_iter().map(|node| node.host.address);
-        let mut answers =
-            addresses.filter_map(|address| self.world.cluster().rows(&address, &Query::Ranges).ok());
-        let Some(Rows::Ranges(mut ranges)) = answers.next().map(|answer| answer.rows) else {
-            return Vec::new();
+    /// KWDB replaces the replicas of a member that is down or cut off, and of a node that someone else has marked.
+    fn ranges_that_no_setting_stops(&self, ledger: &Ledger) -> Vec<RangeId> {
+        let is_replaced = |node: &Node| {
+            let is_foreign = node.is_leaving() && !ledger.nodes_being_emptied().contains(&node.id);
+            node.is_dead() || node.is_cut_off || is_foreign
         };
+        let replaced = Vec::from_iter(self.nodes().into_iter().filter(is_replaced).map(|node| node.id));
 
-        ranges.retain(|range| !range.learners.is_empty() || range.replicas.len() > REPLICAS);
-        ranges.iter().map(|range| range.range_id).collect()
+        let Some(Rows::Stores(mut stores)) = self.ask_any_node(&Query::Stores) else { return Vec::new() };
+        stores.retain(|store| replaced.contains(&store.node_id));
+        self.series_ranges(|range| stores.iter().any(|store| range.replicas.contains(&store.store_id)))
     }
+
+    fn ranges_lost_or_in_motion(&self) -> BTreeSet<RangeId> {
+        let lost = self.world.cluster().ranges_without_complete_replica();
+        let in_motion =
+            self.series_ranges(|range| !range.learners.is_empty() || range.replicas.len() > REPLICAS);
+        lost.into_iter().chain(in_motion).collect()
+    }
+
+    fn series_ranges(&self, is_wanted: impl Fn(&RangeRow) -> bool) -> Vec<RangeId> {
+        let Some(Rows::Ranges(ranges)) = self.ask_any_node(&Query::Ranges) else { return Vec::new() };
+        ranges
+            .iter()
+            .filter(|range| range.is_series() && is_wanted(range))
+            .map(|range| range.range_id)
+            .collect()
+    }
+
+    fn ask_any_node(&self, query: &Query) -> Option<Rows> {
+        let mut addresses = self.nodes().into_iter().map(|node| node.host.address);
+        addresses
+            .find_map(|address| self.world.cluster().rows(&address, query).ok())
+            .map(|answer| answer.rows)
+    }
+}
+
+fn has_accepted_loss(ledger: &Ledger) -> bool {
+    ledger.accepted().contains("replica-rows") || ledger.skips_counts()
 }

@@ -25,6 +25,7 @@ pub(crate) fn all() -> Vec<Case> {
         new_nodes_crash_during_replacements,
         rows_are_lost_before_and_during_changes,
         rows_are_lost_between_two_joins,
+        two_members_lose_rows_as_a_node_is_marked,
         job_and_reboot_fall_into_comparisons,
         copies_arrive_short_in_every_round,
         repairs_displace_the_last_parts_of_others,
@@ -208,6 +209,17 @@ fn rows_are_lost_before_and_during_changes() -> Sequence {
             Plan(Add(vec![Host(5)]), vec![IgnoreShort]),
             Start(Undisturbed),
             Inject(IsLost(NodeId(1))),
+        ],
+    }
+}
+
+fn two_members_lose_rows_as_a_node_is_marked() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 4, features: vec![TimeSeries, SlowCopies(40)] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(4)]), vec![ServerPace]),
+            Start(Interrupted(AfterActs(1), By(BothLoseRows(NodeId(1), NodeId(2))))),
         ],
     }
 }

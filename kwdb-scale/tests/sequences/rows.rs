@@ -23,8 +23,7 @@ const COUNTS_IN_A_PASS: u32 = 30;
 impl Probe {
     pub(crate) fn lose_rows(&self, node: NodeId) {
         self.world.cluster().lose_rows(node);
-        self.record().copies.forget_run();
-        self.record().power_cut = PowerCut::Unseen { watched_since: self.world.now() };
+        self.record().power_cut = PowerCut::Unseen(node);
         self.record().rows_lost_at = Some(self.world.now());
     }
 

@@ -2,6 +2,7 @@
 
 use kwdb_scale::core::journal::{Act, Record};
 use kwdb_scale::core::policy::TS_REBALANCE;
+use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::{ResumeOptions, Why};
 
 use super::copies::plant_with_usual_ids;
@@ -53,9 +54,10 @@ impl Plant {
         self.world.cluster().ranges_without_complete_replica().len()
     }
 
-    async fn count_ranges_being_copied(&self) -> usize {
+    async fn ranges_being_copied(&self) -> Vec<RangeId> {
         let observation = self.cluster.observe().await.unwrap();
-        observation.ranges.known().unwrap().iter().filter(|range| !range.learners.is_empty()).count()
+        let ranges = observation.ranges.known().unwrap().iter();
+        ranges.filter(|range| !range.learners.is_empty()).map(|range| range.range_id).collect()
     }
 }
 
@@ -63,15 +65,20 @@ impl Plant {
 async fn loss_during_a_removal_spreads_only_through_the_copies_that_had_begun() {
     let plant = Plant::with_members(4).await;
     let operation = plant.start_slow_removal().await;
-    let begun = plant.count_ranges_being_copied().await;
+    let begun = plant.ranges_being_copied().await;
 
+    let cut_at = plant.world.now();
     plant.cut_power_of("n1", NodeId(1));
     plant.cut_power_of("n2", NodeId(2));
+    until(&operation, |_| !plant.is_marked(LEAVING)).await;
+    assert!(plant.world.now() < cut_at + COPY, "the mark has lasted until the next copies");
+
     let stopped = operation.wait().await.unwrap_err();
     plant.world.advance(20 * MINUTE);
 
     assert_eq!(stopped.reason(), Some(StopReason::ShortReplica), "{stopped}");
-    assert!(plant.count_lost_ranges() <= begun, "{begun}");
+    let lost = plant.world.cluster().ranges_without_complete_replica();
+    assert!(lost.iter().all(|range| begun.contains(range)), "{lost:?}, {begun:?}");
     assert!(!plant.is_marked(LEAVING) && is_off(&plant.world) && is_running(&plant.world, 4));
     assert!(plant.findings_of_status().await.contains(&"rows-uncompared".to_owned()));
 }
