@@ -16,6 +16,7 @@ mod effort;
 pub mod hold;
 pub mod recopy;
 pub mod rewrite;
+mod scope;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -28,6 +29,7 @@ pub(crate) use self::counts::GoodCounts;
 pub use self::crash::Crash;
 pub use self::effort::Effort;
 pub(crate) use self::rewrite::{NoRewrite, may_cache_ranges, rule_that_keeps_duplicates};
+pub use self::scope::Scope;
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::rows::RangeRow;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::comparison::Effort;
+use kwdb_scale_core::comparison::{Effort, Scope};
 use kwdb_scale_core::observe::{Compare, survey};
 use kwdb_scale_core::rows::{Query, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StartMode};
@@ -39,7 +39,7 @@ async fn blamed(is_requested: bool, downtime: Duration) -> Vec<NodeId> {
         effort: Effort::Full,
         earlier: None,
         doubted: &[],
-        tables: None,
+        scope: Scope::All,
         on_progress: &mut |_, _| {},
     };
     compare.run(&observation).await.crashes.iter().map(|crash| crash.node).collect()

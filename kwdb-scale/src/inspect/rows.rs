@@ -10,7 +10,7 @@ use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::comparison::rewrite::{
     Table, Window, can_overwrite_rows, can_read_any_replica, has_write_history, setting,
 };
-use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, ShortReplica, series_ranges};
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Scope, ShortReplica, series_ranges};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observe::Compare;
@@ -318,13 +318,13 @@ impl Cluster {
         earlier: Option<&Comparison>,
         on_progress: OnProgress<'_>,
     ) -> Comparison {
-        self.compare_tables(observation, None, effort, earlier, on_progress).await
+        self.compare_scope(observation, Scope::All, effort, earlier, on_progress).await
     }
 
-    pub(crate) async fn compare_tables(
+    pub(crate) async fn compare_scope(
         &self,
         observation: &Observation,
-        tables: Option<&BTreeSet<u64>>,
+        scope: Scope<'_>,
         effort: Effort,
         earlier: Option<&Comparison>,
         on_progress: OnProgress<'_>,
@@ -344,7 +344,7 @@ impl Cluster {
         let doubted = self.0.doubted.get();
         let doubted = effort.ranges_to_count_first(&doubted);
         let comparison =
-            Compare { ports, control, effort, earlier, doubted, tables, on_progress }.run(observation).await;
+            Compare { ports, control, effort, earlier, doubted, scope, on_progress }.run(observation).await;
         if !doubted.is_empty() {
             self.0.doubted.learn_from(&comparison);
         }

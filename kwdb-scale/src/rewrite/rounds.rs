@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join_all};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::comparison::Scope;
 use kwdb_scale_core::comparison::rewrite::{Obstacle, Table, Window};
 use kwdb_scale_core::comparison::{Comparison, Effort, ShortReplica};
 use kwdb_scale_core::fact::Fact;
@@ -340,7 +341,8 @@ impl Rounds {
         let cluster = &self.watch.cluster;
         let now = cluster.observe().await.map_err(|error| Obstacle::unreadable(&error.to_string()))?;
         let mut report = |counted, of| drop(self.progress.send(RewriteProgress::Comparing { counted, of }));
-        let comparison = cluster.compare_tables(&now, Some(&open), Effort::Full, None, &mut report).await;
+        let comparison =
+            cluster.compare_scope(&now, Scope::Tables(&open), Effort::Full, None, &mut report).await;
         if let Some(crash) = Obstacle::of_crash(&comparison) {
             return Err(crash);
         }

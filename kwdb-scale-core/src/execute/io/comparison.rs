@@ -6,6 +6,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
+use crate::comparison::Scope;
 use crate::comparison::{Comparison, EqualRanges};
 use crate::execute::event::Progress;
 use crate::execute::machine::CompareOrder;
@@ -50,7 +51,7 @@ impl RunningComparison {
                 *tally = Tally { counted, of, reused: tally.reused.or(Some(counted)) };
             };
             let earlier = earlier.as_deref();
-            Compare { ports: &ports, control, effort, earlier, doubted: &[], tables: None, on_progress }
+            Compare { ports: &ports, control, effort, earlier, doubted: &[], scope: Scope::All, on_progress }
                 .run_through(&gateway, keeper)
                 .await
         };

@@ -21,7 +21,6 @@ mod summary;
 mod suspicion;
 mod view;
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -39,7 +38,7 @@ use self::pass::Pass;
 use self::settle::settle_suspicions;
 use self::standings::Standings;
 use self::view::{View, observe_replicas};
-use crate::comparison::{Comparison, Effort};
+use crate::comparison::{Comparison, Effort, Scope};
 use crate::observation::Observation;
 use crate::ports::distance::unless_silent_on;
 use crate::ports::{DecommissionControl, Ports};
@@ -60,8 +59,8 @@ pub struct Compare<'a> {
     pub earlier: Option<&'a Comparison>,
     /// The ranges to count first, because they have refused a change.
     pub doubted: &'a [RangeId],
-    /// The ids of the tables to compare. `None` is all.
-    pub tables: Option<&'a BTreeSet<u64>>,
+    /// The ranges to compare.
+    pub scope: Scope<'a>,
     /// Gets the number of ranges that were counted, and the number of all. A range that differs is counted in
     /// four rounds, and each adds a quarter.
     pub on_progress: OnProgress<'a>,
@@ -119,7 +118,7 @@ impl<'a> Compare<'a> {
         listing_took: SignedDuration,
         mut keeper: Option<Keeper>,
     ) -> Comparison {
-        let mut standings = Standings::new(&view.obs, self.tables, self.doubted);
+        let mut standings = Standings::new(&view.obs, self.scope, self.doubted);
         if !standings.is_empty() {
             view.measure_round_trip(&view.limit(self.effort.time_to_count())).await;
         }
@@ -146,7 +145,7 @@ impl<'a> Compare<'a> {
 
         let may_be_outdated = is_of_operation || counter.view.now().duration_since(began) >= LIST_LASTS;
         if self.effort.counts_all() && has_work && may_be_outdated {
-            let has_counted = Pass::new(&mut counter).count_leftovers(self.tables, self.on_progress).await;
+            let has_counted = Pass::new(&mut counter).count_leftovers(self.scope, self.on_progress).await;
             settle_suspicions(&mut counter, control, self.on_progress).await;
             if has_counted && is_of_operation {
                 Pass::new(&mut counter).find_changed().await;

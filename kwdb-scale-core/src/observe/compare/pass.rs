@@ -1,7 +1,5 @@
 //! The first phase of a comparison, which counts each range and gives it a standing.
 
-use std::collections::BTreeSet;
-
 use jiff::{SignedDuration, Timestamp};
 
 use super::batch::are_all_equal;
@@ -10,7 +8,7 @@ use super::limit::TimeLimit;
 use super::standings::{Skip, Standing};
 use super::suspicion::{Suspicion, rounds_as_ranges};
 use super::{OnProgress, extrapolate};
-use crate::comparison::{find_short, live_voters};
+use crate::comparison::{Scope, find_short, live_voters};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::topology::{NodeClass, NodeId, RangeId};
@@ -71,17 +69,13 @@ impl<'c, 'a> Pass<'c, 'a> {
 
     /// Counts the ranges that are new or have changed since the first pass began. Also tries those again that
     /// have failed, because a busy moment should not undo the work of hours. Returns `false` if there are none.
-    pub(super) async fn count_leftovers(
-        mut self,
-        tables: Option<&BTreeSet<u64>>,
-        on_progress: OnProgress<'_>,
-    ) -> bool {
+    pub(super) async fn count_leftovers(mut self, scope: Scope<'_>, on_progress: OnProgress<'_>) -> bool {
         if !self.list_again().await {
             return false;
         }
 
         self.counter.standings.forget_failures();
-        self.counter.standings.add_new_ranges(&self.counter.view.obs, tables);
+        self.counter.standings.add_new_ranges(&self.counter.view.obs, scope);
         self.void_changed_ranges(Skip::NoTime).await;
         self.outwait_second_copies().await;
 

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use super::suspicion::Suspicion;
-use crate::comparison::{Comparison, live_voters, sample_first, series_ranges};
+use crate::comparison::{Comparison, Scope, live_voters, sample_first, series_ranges};
 use crate::observation::Observation;
-use crate::rows::RangeRow;
 use crate::topology::RangeId;
 
 pub(super) enum Standing {
@@ -37,9 +36,9 @@ pub(super) struct Standings {
 }
 
 impl Standings {
-    pub(super) fn new(obs: &Observation, tables: Option<&BTreeSet<u64>>, doubted: &[RangeId]) -> Self {
+    pub(super) fn new(obs: &Observation, scope: Scope<'_>, doubted: &[RangeId]) -> Self {
         let mut standings = Self { by_range: BTreeMap::new(), doubted: BTreeMap::new() };
-        standings.add_new_ranges(obs, tables);
+        standings.add_new_ranges(obs, scope);
 
         for (place, range) in doubted.iter().enumerate() {
             if standings.contains(*range) {
@@ -50,12 +49,8 @@ impl Standings {
     }
 
     /// A range counts as skipped for lack of time until it is compared.
-    pub(super) fn add_new_ranges(&mut self, obs: &Observation, tables: Option<&BTreeSet<u64>>) {
-        let is_wanted = |range: &&RangeRow| match tables {
-            Some(tables) => range.table_id.is_some_and(|table| tables.contains(&table)),
-            None => true,
-        };
-        for range in series_ranges(obs).filter(is_wanted) {
+    pub(super) fn add_new_ranges(&mut self, obs: &Observation, scope: Scope<'_>) {
+        for range in series_ranges(obs).filter(|range| scope.covers(range)) {
             self.by_range.entry(range.range_id).or_insert(Standing::Skipped(Skip::NoTime));
         }
     }
