@@ -43,15 +43,20 @@ pub enum Cure {
     },
 }
 
+impl Finding {
+    /// Returns the cures for this finding about `request`. A refusal has at least one; a warning may have none.
+    pub fn cures(&self, observation: &Observation, request: &Request) -> Vec<Cure> {
+        Cure::of(self, observation, request)
+    }
+}
+
 impl Cure {
     /// The cure while another operation is running.
     pub const WAIT_FOR_RUNNING: Self = Self::Wait(Duration::from_secs(60));
 
-    /// Returns the cures for a finding about `request`. A refusal has at least one; a warning may have none.
-    ///
     /// If the finding passes by itself, the cure is to wait. A refusal without a direct cure gets a text for a person.
     /// The removal of dead nodes without a repair's unfit host comes last in any case.
-    pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
+    fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
         let as_cure = |remedy: &Remedy| Self::of_remedy(remedy, observation, request);
         let (workarounds, direct): (Vec<&Remedy>, Vec<&Remedy>) =
             finding.remedies.iter().partition(|remedy| matches!(remedy, Remedy::RemoveDeadInstead(_)));

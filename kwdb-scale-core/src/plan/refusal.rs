@@ -18,11 +18,11 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// Creates the refusal of `request`, with the [cures](Cure::of) of the findings that refuse.
+    /// Creates the refusal of `request`, with the [cures](Finding::cures) of the findings that refuse.
     pub fn of(findings: Vec<Finding>, observation: &Observation, request: &Request) -> Self {
         let mut cures = Vec::new();
         for reason in findings.iter().filter(|finding| finding.severity == Severity::Refuse) {
-            for cure in Cure::of(reason, observation, request) {
+            for cure in reason.cures(observation, request) {
                 if !cures.contains(&cure) {
                     cures.push(cure);
                 }

@@ -110,7 +110,7 @@ fn collect_cures(
             continue;
         }
 
-        for cure in Cure::of(finding, observation, request) {
+        for cure in finding.cures(observation, request) {
             match cure {
                 Cure::Plan(change) | Cure::PlanIfGone(change) if !changes.contains(&change) => {
                     changes.push(change);
