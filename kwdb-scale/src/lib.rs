@@ -352,11 +352,11 @@ pub use kwdb_scale_core::warning::{Warning, WarningKind};
 pub use kwdb_scale_core::words::in_words;
 pub use next::Next;
 pub use operation::{
-    Leftover, Operation, Proof, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
+    Leftover, Operation, Proof, Recheck, Recommission, Recommissioned, ResumeOptions, Stopped, Unfinished,
 };
 pub use page::Page;
 pub use progress::{Event, EventFilter, Events, Snapshot};
-pub use review::{Recheck, Review, ReviewRequest};
+pub use review::{Review, ReviewRequest};
 pub use rewrite::{
     CureOptions, Cured, Doubt, DoubtKind, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable,
 };

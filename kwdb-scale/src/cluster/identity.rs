@@ -166,25 +166,6 @@ impl Cluster {
         newest.map(StoreOwner::Other)
     }
 
-    /// Fails if the configuration has no id, and its newest operation is an unfinished one of another cluster at
-    /// the same addresses. A wrong route is then likelier than a rebuilt cluster.
-    pub async fn must_not_be_astray(&self) -> Result<(), Error> {
-        // A shared store may be down, and must not delay a recommission.
-        if !self.0.ownership.evidence().may_be_astray() {
-            return Ok(());
-        }
-        let history = self.recent_history().await.unwrap_or_default();
-        let Ok(Some(past)) = history.newest_unfinished() else { return Ok(()) };
-
-        let other = &past.ledger().plan.cluster_id;
-        let message = format!(
-            "the unfinished {} is of cluster {other}, but its addresses now lead to another cluster",
-            past.goal()
-        );
-        let cure = "check the route or VPN, and put the id of the cluster that you mean into [cluster]";
-        Err(Error::needs_person("journals-shared", &message, cure))
-    }
-
     /// Returns the findings of a plan that say that the observed cluster may be the wrong one.
     fn find_doubts_about_cluster(&self, observation: &Observation) -> Vec<Finding> {
         if self.0.access.real().is_none() {

@@ -1,14 +1,18 @@
 //! Reads the journals of a cluster.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
+use jiff::Timestamp;
 use kwdb_scale_core::comparison::Crash;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::plan::Start;
+use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{Damaged, Finished, History, Past, Revision};
+use crate::history::{Damaged, Finished, History, Past, Revision, Why, new_journal_id};
 use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
@@ -195,6 +199,57 @@ impl Cluster {
             }
             _ => history,
         }
+    }
+
+    pub(crate) async fn operations_blocking_repair(&self, observation: &Observation) -> Vec<Past> {
+        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
+        let history = self.recent_history().await.unwrap_or_default().only(cluster);
+        let hinders =
+            |past: &&Past| past.why() != Some(Why::Running) && past.ledger().hinders_repair(observation);
+        history.unfinished().into_iter().filter(hinders).cloned().collect()
+    }
+
+    /// Returns the running operation, if it is a repair whose data is safe.
+    pub(crate) async fn running_last_part(&self) -> Option<Past> {
+        let history = self.recent_history().await.ok()?.only(&self.id().await.ok()?);
+        let running = history.operations().find(|past| past.why() == Some(Why::Running))?;
+        running.ledger().is_data_safe().then(|| running.clone())
+    }
+
+    /// Fails if the configuration has no id, and its newest operation is an unfinished one of another cluster at
+    /// the same addresses. A wrong route is then likelier than a rebuilt cluster.
+    pub async fn must_not_be_astray(&self) -> Result<(), Error> {
+        // A shared store may be down, and must not delay a recommission.
+        if !self.0.ownership.evidence().may_be_astray() {
+            return Ok(());
+        }
+        let history = self.recent_history().await.unwrap_or_default();
+        let Ok(Some(past)) = history.newest_unfinished() else { return Ok(()) };
+
+        let other = &past.ledger().plan.cluster_id;
+        let message = format!(
+            "the unfinished {} is of cluster {other}, but its addresses now lead to another cluster",
+            past.goal()
+        );
+        let cure = "check the route or VPN, and put the id of the cluster that you mean into [cluster]";
+        Err(Error::needs_person("journals-shared", &message, cure))
+    }
+
+    pub(crate) async fn create_journal(
+        &self,
+        order: &Start,
+        began: Timestamp,
+        by: &str,
+    ) -> Result<(String, Arc<dyn Journal>), Error> {
+        // The new id must sort after the newest one, even if the clock has stepped back.
+        let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
+        let id = new_journal_id(order, began, by, &older);
+        let journal = self.open_journal(&id).await?;
+        Ok((id, journal))
+    }
+
+    pub(crate) async fn open_journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
+        self.0.journals.open(id).await.map_err(|e| Error::port(format!("the journal {id}"), e))
     }
 }
 

@@ -1,9 +1,12 @@
 //! The [`Cluster`] handle, and the methods that observe a cluster.
 
 pub(crate) mod admission;
+pub(crate) mod compare;
 mod doubted_ranges;
+mod follow;
 pub(crate) mod identity;
 pub(crate) mod journals;
+mod running;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kwdb_scale_core::assess::details::Details;
 use kwdb_scale_core::assess::{Finding, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
 use kwdb_scale_core::execute::Ports;
@@ -20,14 +22,12 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::{ExpectedCluster, KwbaseHost};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::observe::{
-    Awaited, ObserveError, ObserveOptions, Observer, SeedRules, observe_details, observe_hosts,
-};
+use kwdb_scale_core::observe::{Awaited, ObserveError, ObserveOptions, Observer, SeedRules, observe_hosts};
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::distance::unless_silent;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
-use kwdb_scale_core::request::{Inventory, Request};
+use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass};
 
 use crate::access::{Access, expected, no_journal};
@@ -35,7 +35,6 @@ use crate::cluster::admission::Admission;
 use crate::cluster::doubted_ranges::DoubtedRanges;
 use crate::error::Error;
 use crate::history::Finished;
-use crate::history::extent::Extent;
 use crate::history::ownership::Ownership;
 use crate::history::store::Store;
 use crate::hooks::Runner;
@@ -254,22 +253,6 @@ impl Cluster {
         self.observe_with(None, &Awaited::default()).await
     }
 
-    /// Reads further facts about the cluster: start flags, streams, the sizes of stores and open connections.
-    ///
-    /// A query that fails gives an unknown fact.
-    pub async fn details(&self, observation: &Observation) -> Details {
-        self.read_details(observation).await
-    }
-
-    fn read_details<'a>(&'a self, observation: &'a Observation) -> BoxFuture<'a, Details> {
-        Box::pin(async move {
-            let mut details = observe_details(&*self.ports().facts, observation).await;
-            self.add_own_details(observation, &mut details).await;
-            self.read_removed_nodes(observation, &mut details, Extent::All).await;
-            details
-        })
-    }
-
     /// Observes the cluster, unless it is silent for a few seconds.
     pub async fn observe_briefly(&self) -> Option<Observation> {
         unless_silent(OPTIONAL_READ_DEADLINE, tokio::time::sleep, self.observe()).await?.ok()
@@ -408,6 +391,17 @@ impl Cluster {
 
     pub(crate) fn configured_hooks(&self) -> BTreeSet<Hook> {
         self.0.extras.hooks.as_ref().map(Runner::configured).unwrap_or_default()
+    }
+
+    /// Returns a request that concerns no host, for checks that run without a change.
+    pub(crate) fn empty_request(&self) -> Request {
+        let operation = Goal::ScaleOut { hosts: Vec::new() };
+        Request { operation, inventory: self.inventory(), options: Options::default() }
+    }
+
+    /// Returns `true` if there is a shared store, but the caller has chosen another place for new journals.
+    pub(crate) fn bypasses_store(&self) -> bool {
+        self.0.extras.store.as_ref().is_some_and(|store| store.is_bypassed)
     }
 }
 

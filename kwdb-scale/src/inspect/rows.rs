@@ -10,21 +10,18 @@ use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::comparison::rewrite::{
     Table, Window, can_overwrite_rows, can_read_any_replica, has_write_history, setting,
 };
-use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, Scope, ShortReplica, series_ranges};
+use kwdb_scale_core::comparison::{CHECK, CHECKS, Comparison, Effort, ShortReplica, series_ranges};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::observe::Compare;
 use kwdb_scale_core::observe::observe_tables;
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::{ColumnRow, Query, RangeRow, Rows};
 use kwdb_scale_core::topology::{ClusterId, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
 
-use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
+use crate::cluster::compare::OnProgress;
 use crate::error::Error;
-
-pub(crate) type OnProgress<'a> = &'a mut (dyn FnMut(usize, usize) + Send);
 
 /// The result of [`Cluster::compare_rows`].
 #[derive(Clone, Debug, Serialize)]
@@ -309,45 +306,5 @@ impl Cluster {
             Ok(_) => Fact::unknown("the answer has rows of another query"),
             Err(error) => Fact::Unknown(error.chain()),
         }
-    }
-
-    pub(crate) async fn compare_rows_with(
-        &self,
-        observation: &Observation,
-        effort: Effort,
-        earlier: Option<&Comparison>,
-        on_progress: OnProgress<'_>,
-    ) -> Comparison {
-        self.compare_scope(observation, Scope::All, effort, earlier, on_progress).await
-    }
-
-    pub(crate) async fn compare_scope(
-        &self,
-        observation: &Observation,
-        scope: Scope<'_>,
-        effort: Effort,
-        earlier: Option<&Comparison>,
-        on_progress: OnProgress<'_>,
-    ) -> Comparison {
-        // `control` asks the leaders of ranges. It is a future, so that it is set up only if a replica seems
-        // short.
-        let control = Box::pin(async {
-            let gateways = self.gateways_of(observation);
-            let expected = expected::by_observation(observation);
-            self.acting_ports(expected, &gateways, no_journal())
-                .await
-                .unwrap_or_else(|_| self.ports())
-                .control
-        });
-
-        let ports = &self.ports_of(observation);
-        let doubted = self.0.doubted.get();
-        let doubted = effort.ranges_to_count_first(&doubted);
-        let comparison =
-            Compare { ports, control, effort, earlier, doubted, scope, on_progress }.run(observation).await;
-        if !doubted.is_empty() {
-            self.0.doubted.learn_from(&comparison);
-        }
-        comparison
     }
 }

@@ -7,10 +7,10 @@ use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::time::{sleep, timeout};
 
+use super::caller::must_not_pose_as_controller;
 use super::handle::Operation;
 use super::pause_request::cannot_pause;
 use super::resume::ResumeOptions;
-use super::start::must_not_pose_as_controller;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history::{Past, State, plan_in_id};

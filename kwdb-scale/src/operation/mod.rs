@@ -3,6 +3,8 @@
 // The page of `Cluster` lists its methods in the order of these modules.
 mod start;
 
+mod recheck;
+
 mod by_id;
 
 mod supervise;
@@ -13,19 +15,20 @@ mod resume;
 
 mod pause;
 
+mod caller;
 mod close;
 mod key;
 mod launch;
 mod leftovers;
 mod recommission;
 
-mod follow;
 mod handle;
 mod lock;
 mod lost;
 mod mirror;
 mod outcome;
 mod pause_request;
+mod reopen;
 mod repair;
 mod spawn;
 mod task;
@@ -34,6 +37,7 @@ pub use handle::Operation;
 pub use leftovers::Leftover;
 pub(crate) use lock::HeldLock;
 pub use outcome::{Proof, Stopped};
+pub use recheck::Recheck;
 pub(crate) use recommission::find_node;
 pub use recommission::{Recommission, Recommissioned};
 pub(crate) use repair::CURE_LOCK_LABEL;

@@ -31,14 +31,6 @@ const UNDO_DEADLINE: Duration = Duration::from_secs(180);
 const HOOK_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    pub(crate) async fn operations_blocking_repair(&self, observation: &Observation) -> Vec<Past> {
-        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
-        let history = self.recent_history().await.unwrap_or_default().only(cluster);
-        let hinders =
-            |past: &&Past| past.why() != Some(Why::Running) && past.ledger().hinders_repair(observation);
-        history.unfinished().into_iter().filter(hinders).cloned().collect()
-    }
-
     /// Gives an operation what older ones have left to it: the operations that a repair must undo, the settings that
     /// stay as they are, and the members that must not be counted. `id` is its journal's id, and `accepted`
     /// has the risks that this start or resume accepts.
@@ -101,13 +93,6 @@ impl Cluster {
             notes
         };
         Some((ledgers, undo.boxed()))
-    }
-
-    /// Returns the running operation, if it is a repair whose data is safe.
-    pub(crate) async fn running_last_part(&self) -> Option<Past> {
-        let history = self.recent_history().await.ok()?.only(&self.id().await.ok()?);
-        let running = history.operations().find(|past| past.why() == Some(Why::Running))?;
-        running.ledger().is_data_safe().then(|| running.clone())
     }
 
     async fn is_locked_by_cure(&self) -> bool {

@@ -4,25 +4,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use kwdb_scale_core::execute::{
-    Cancel, Launch, Ledger, Operation as CoreOperation, Progress, Purpose, Resumer,
-};
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::gateways;
-use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports};
+use kwdb_scale_core::execute::{Cancel, Launch, Operation as CoreOperation, Progress, Purpose};
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::request::{NodeRef, STREAMS_RISK};
 use kwdb_scale_local::operator;
 
+use super::caller::must_not_pose_as_controller;
 use super::handle::Operation;
 use super::launch::OwnChecks;
 use super::lock::HeldLock;
 use super::lost::check_gone;
+use super::reopen::Reopened;
 use super::spawn::Run;
-use super::start::{Configuration, must_not_pose_as_controller};
-use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::history::{self, Past, Revision, Why};
+use crate::review::again::Configuration;
 use crate::review::validate::must_be_acceptable;
 
 type WorkUnderLock<'a, E> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), E>> + Send + 'a>;
@@ -295,61 +292,9 @@ impl Cluster {
         );
         Err(cannot_undo(past, ErrorReason::UndoRefused, why))
     }
-
-    /// Records that an operation is resumed, and creates its executor. `purpose` is `None` if it is to
-    /// continue, and not to be undone or suspended.
-    pub(crate) async fn reopen(
-        &self,
-        past: &Past,
-        purpose: Option<Purpose>,
-        by: &str,
-        mut launch: Launch,
-        lock: Arc<HeldLock>,
-    ) -> Result<Reopened, Error> {
-        let ledger = past.ledger();
-        let journal = self.open_journal(past.id()).await?;
-
-        // Settings that a newer operation has changed for good, or has taken over, must not be restored.
-        if !ledger.saved.is_empty() {
-            launch.ceded_settings = self
-                .history_since(past.id(), &ledger.plan.cluster_id)
-                .await?
-                .lasting_settings_since(past.id());
-        }
-
-        // Other operations may have changed the members since the plan was made.
-        let observation = self.observe_briefly().await;
-        let members = current_gateways(ledger, observation.as_ref());
-        let expected = Some(expected::by_plan(&ledger.plan, &members));
-        let ports = self.acting_ports(expected, &members, journal).await?;
-        launch.members = observation;
-
-        // The event log may show that the last run went on after its last record in the journal.
-        let seen = (past.last_seen() > past.last_record()).then_some(past.last_seen());
-        let resumer = Resumer { by: history::truncate_name(by), purpose, seen };
-        let operation =
-            CoreOperation::resume_with(Ports { lock, ..ports.clone() }, Some(resumer), launch).await;
-        let operation = operation.map_err(|e| self.execution_error(e))?;
-        Ok(Reopened { operation, ports })
-    }
 }
 
 fn cannot_undo(past: &Past, reason: ErrorReason, why: String) -> Error {
     let error = PortError::new(PortErrorKind::Denied, why);
     Error::because(reason, format!("operation {} is not undone", past.id()), error)
-}
-
-/// Returns the remaining members that the observation shows, or else those that the journal has.
-fn current_gateways(ledger: &Ledger, observation: Option<&Observation>) -> Vec<Gateway> {
-    let Some(observation) = observation else { return ledger.gateways.clone() };
-
-    let leaving = ledger.plan.change.remove.iter().copied().collect();
-    let members = gateways(observation, &ledger.plan.request, &leaving);
-    if members.is_empty() { ledger.gateways.clone() } else { members }
-}
-
-/// An operation that has been resumed, and has not run yet.
-pub(crate) struct Reopened {
-    pub(crate) operation: CoreOperation,
-    ports: Ports,
 }

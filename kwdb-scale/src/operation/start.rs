@@ -2,39 +2,38 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use kwdb_scale_core::assess::{Finding, Severity, refuse_warnings};
 use kwdb_scale_core::execute::{Operation as CoreOperation, Progress};
 use kwdb_scale_core::hook::Hook;
-use kwdb_scale_core::observe::Awaited;
 use kwdb_scale_core::plan::cure::Cure;
-use kwdb_scale_core::plan::{Refusal, Start, Step};
-use kwdb_scale_core::ports::{Gateway, Journal, PortError, PortErrorKind, Ports, SettingsControl};
+use kwdb_scale_core::plan::{Start, Step};
+use kwdb_scale_core::ports::{Gateway, PortError, PortErrorKind, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
+use tokio::time::{Instant, sleep};
 
+use super::caller::must_not_pose_as_controller;
 use super::handle::Operation;
 use super::launch::OwnChecks;
 use super::lock::HeldLock;
+use super::pause_request::POLL;
 use super::spawn::Run;
 use crate::access::expected;
 use crate::cluster::Cluster;
 use crate::cluster::journals::damage_error;
 use crate::error::Error;
-use crate::history::initiator::is_controller;
 use crate::history::{self, History, Past};
+use crate::review::again::Configuration;
 use crate::review::validate::validate_plan;
 use crate::spec::SpecError;
 
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Configuration {
-    Compare,
-    Trust,
-}
+/// The time for which a start waits for another one of the same plan, which has the lock but no journal yet.
+const RIVAL_DEADLINE: Duration = Duration::from_secs(10);
 
 /// # Starting a change
 impl Cluster {
@@ -78,6 +77,49 @@ impl Cluster {
                 None => self.start_after(order, |_| async { Ok(()) }).await,
             }
         })
+    }
+
+    /// Starts a plan, unless a journal has the key in its id.
+    async fn start_once(&self, order: Start, key: &str) -> Result<Operation, Error> {
+        let plan = &order.plan;
+        validate_plan(plan, None)?;
+        if order.key.as_deref() == Some("") {
+            return Err(Error::Spec(SpecError::new(
+                None,
+                "key: it is empty; give each plan a key of its own",
+            )));
+        }
+
+        let give_up_at = Instant::now() + RIVAL_DEADLINE;
+        loop {
+            if let Some(operation) = self.operation_with_key(key, plan).await? {
+                return Ok(operation);
+            }
+
+            // The other start may have come and gone before this one has taken the lock.
+            let must_be_first = |_| async {
+                match self.find_operation(key, |_| true).await? {
+                    Some(_) => Err(Error::Ended("an operation has this key already".to_owned())),
+                    None => Ok(()),
+                }
+            };
+            let error = match self.start_after(order.clone(), must_be_first).await {
+                Ok(operation) => return Ok(operation),
+                Err(error) => error,
+            };
+
+            // The operation of that start can also be the reason for any other error.
+            let holder = self.ports().lock.holder().await.ok().flatten();
+            let has_rival =
+                matches!(error, Error::Busy(_)) && holder.is_none_or(|holder| holder.contains(&plan.id));
+            if let Some(operation) = self.operation_with_key(key, plan).await? {
+                return Ok(operation);
+            }
+            if !has_rival || Instant::now() >= give_up_at {
+                return Err(error);
+            }
+            sleep(POLL).await;
+        }
     }
 
     /// Like [`start`](Self::start), but does `work` under the lock first. If that fails, no journal is
@@ -266,45 +308,6 @@ impl Cluster {
         Some(format!("the plan's hooks ({planned}) differ from the configured ones ({configured})"))
     }
 
-    /// Repeats the user's custom checks and the checks of the configuration, and fails if one refuses.
-    /// `planned` are the plan's findings, whose warnings `ClusterBuilder::refuse` may turn into refusals.
-    /// Without custom checks or such refusals, this does nothing unless the configuration is compared.
-    pub(super) async fn check_again(
-        &self,
-        request: &Request,
-        planned: &[Finding],
-        configuration: Configuration,
-    ) -> Result<(), Error> {
-        let has_custom_rules = !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty();
-        let (observation, mut findings) = if has_custom_rules {
-            let observation = self.observe_with(Some(request), &Awaited::default()).await?;
-            let mut findings = planned.to_vec();
-            findings.extend(self.run_custom_checks(&observation, request).await);
-            (observation, findings)
-        } else if configuration == Configuration::Compare
-            && self.0.access.real().is_some()
-            && let Ok(observation) = self.observe().await
-        {
-            (observation, Vec::new())
-        } else {
-            // There is nothing to check, or the cluster cannot be read. In that case the executor refuses
-            // before its first step.
-            return Ok(());
-        };
-
-        findings.extend(self.compare_configuration(&observation, Some(request)).await);
-        refuse_warnings(&mut findings, &self.0.extras.refuse);
-        if findings.iter().any(|f| f.severity == Severity::Refuse) {
-            return Err(Error::Refused(Refusal::of(findings, &observation, request)));
-        }
-        Ok(())
-    }
-
-    /// Returns `true` if there is a shared store, but the caller has chosen another place for new journals.
-    pub(super) fn bypasses_store(&self) -> bool {
-        self.0.extras.store.as_ref().is_some_and(|store| store.is_bypassed)
-    }
-
     /// Refuses while an unfinished operation has its journal on this machine instead of in the shared store,
     /// because other machines cannot see it.
     async fn must_have_no_local_operation(&self, history: &History) -> Result<(), Error> {
@@ -320,23 +323,6 @@ impl Cluster {
             }
         }
         Ok(())
-    }
-
-    pub(crate) async fn create_journal(
-        &self,
-        order: &Start,
-        began: Timestamp,
-        by: &str,
-    ) -> Result<(String, Arc<dyn Journal>), Error> {
-        // The new id must sort after the newest one, even if the clock has stepped back.
-        let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
-        let id = history::new_journal_id(order, began, by, &older);
-        let journal = self.open_journal(&id).await?;
-        Ok((id, journal))
-    }
-
-    pub(crate) async fn open_journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
-        self.0.journals.open(id).await.map_err(|e| Error::port(format!("the journal {id}"), e))
     }
 
     /// Fails if a stopped operation still has to restore a cluster setting, which would be forgotten if
@@ -360,16 +346,6 @@ impl Cluster {
         }
         Err(Error::Unfinished { id: past.id().to_owned(), settings: unrestored })
     }
-}
-
-/// Controllers trust the journals under their names, and take a repair as proof that its machine is off.
-pub(super) fn must_not_pose_as_controller(by: Option<&str>) -> Result<(), Error> {
-    let Some(by) = by.filter(|by| is_controller(by)) else { return Ok(()) };
-    let what = format!(
-        "by: '{}' is the name of a controller; put a prefix of your own before it",
-        by.escape_debug()
-    );
-    Err(Error::Spec(SpecError::new(None, what)))
 }
 
 /// Returns `true` if the first gateway that answers reports `value` for the setting, or if none answers.

@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
-use kwdb_scale_core::assess::details::{Configuration, ConfiguredHost, Details};
-use kwdb_scale_core::assess::{Finding, check_configuration};
+use kwdb_scale_core::assess::details::{Configuration, ConfiguredHost};
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::observe::observe_details;
-use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
+use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 
 use crate::access::network::resolve;
@@ -18,37 +16,6 @@ use crate::spec::Resolved;
 use crate::text;
 
 impl Cluster {
-    /// Compares the configuration with the cluster. A review includes these checks.
-    ///
-    /// Finds hosts whose address is another name of a member's, and seeds that are not members. With a
-    /// request, also checks the localities and stores of the hosts that it concerns.
-    pub(crate) async fn compare_configuration(
-        &self,
-        observation: &Observation,
-        request: Option<&Request>,
-    ) -> Vec<Finding> {
-        if let Some(request) = request {
-            let mut details = observe_details(&*self.ports().facts, observation).await;
-            self.add_own_details(observation, &mut details).await;
-            return check_configuration(observation, &details, request);
-        }
-
-        let mut details = Details::default();
-        self.add_own_details(observation, &mut details).await;
-        // Only its arguments show why a member gets no replica.
-        if observation.of_class(NodeClass::Member).any(|node| node.replicas.known() == Some(&0)) {
-            details.queried = observe_details(&*self.ports().facts, observation).await.queried;
-        }
-
-        check_configuration(observation, &details, &self.empty_request())
-    }
-
-    /// Returns a request that concerns no host, for checks that run without a change.
-    pub(crate) fn empty_request(&self) -> Request {
-        let operation = Goal::ScaleOut { hosts: Vec::new() };
-        Request { operation, inventory: self.inventory(), options: Options::default() }
-    }
-
     /// Returns the configuration in the form that the checks use, with its DNS names resolved. It is empty
     /// for a simulation.
     pub(crate) async fn configuration(&self, observation: &Observation) -> Configuration {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
 use kwdb_scale_core::assess::details::Details;
-use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::assess::{Finding, Severity, check_configuration};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::observe::observe_details;
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, TS_REBALANCE, is_default};
 use kwdb_scale_core::ports::StoreContent;
 use kwdb_scale_core::request::{OldData, Request};
@@ -163,5 +165,46 @@ impl Cluster {
             }
         }
         findings
+    }
+
+    /// Reads further facts about the cluster: start flags, streams, the sizes of stores and open connections.
+    ///
+    /// A query that fails gives an unknown fact.
+    pub async fn details(&self, observation: &Observation) -> Details {
+        self.read_details(observation).await
+    }
+
+    fn read_details<'a>(&'a self, observation: &'a Observation) -> BoxFuture<'a, Details> {
+        Box::pin(async move {
+            let mut details = observe_details(&*self.ports().facts, observation).await;
+            self.add_own_details(observation, &mut details).await;
+            self.read_removed_nodes(observation, &mut details, Extent::All).await;
+            details
+        })
+    }
+
+    /// Compares the configuration with the cluster. A review includes these checks.
+    ///
+    /// Finds hosts whose address is another name of a member's, and seeds that are not members. With a
+    /// request, also checks the localities and stores of the hosts that it concerns.
+    pub(crate) async fn compare_configuration(
+        &self,
+        observation: &Observation,
+        request: Option<&Request>,
+    ) -> Vec<Finding> {
+        if let Some(request) = request {
+            let mut details = observe_details(&*self.ports().facts, observation).await;
+            self.add_own_details(observation, &mut details).await;
+            return check_configuration(observation, &details, request);
+        }
+
+        let mut details = Details::default();
+        self.add_own_details(observation, &mut details).await;
+        // Only its arguments show why a member gets no replica.
+        if observation.of_class(NodeClass::Member).any(|node| node.replicas.known() == Some(&0)) {
+            details.queried = observe_details(&*self.ports().facts, observation).await.queried;
+        }
+
+        check_configuration(observation, &details, &self.empty_request())
     }
 }

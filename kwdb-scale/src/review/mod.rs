@@ -1,11 +1,11 @@
 //! Checks and plans changes.
 
+pub(crate) mod again;
 mod checks;
 mod configuration;
 mod first;
 mod forecast;
 mod inputs;
-mod recheck;
 mod request;
 mod shared_rows;
 pub(crate) mod validate;
@@ -30,7 +30,6 @@ use crate::error::Error;
 use crate::history::Past;
 use crate::review::validate::{must_be_acceptable, validate_plan};
 
-pub use recheck::Recheck;
 pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
 pub(crate) use shared_rows::SharedRows;

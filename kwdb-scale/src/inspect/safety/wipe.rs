@@ -17,9 +17,9 @@ use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use super::fuller_copies::Counting;
 use super::{Draft, Gap, SOON};
 use crate::cluster::Cluster;
+use crate::cluster::compare::OnProgress;
 use crate::error::Error;
 use crate::history::{History, Why};
-use crate::inspect::rows::OnProgress;
 
 const WATCHDOGS: &str =
     "a watchdog such as cron or monit is not seen, and would make the wiped machine join again";

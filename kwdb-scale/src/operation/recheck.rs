@@ -5,11 +5,11 @@ use kwdb_scale_core::plan::{Drift, Start};
 use kwdb_scale_core::request::change::Change;
 use serde::Serialize;
 
-use super::SharedRows;
-use super::validate::validate_plan;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, State, key_in_id};
+use crate::review::SharedRows;
+use crate::review::validate::validate_plan;
 
 /// What has become of a plan since it was made. Returned by [`Cluster::recheck`].
 #[derive(Debug, Serialize)]
