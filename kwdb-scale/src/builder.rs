@@ -91,7 +91,7 @@ impl Cluster {
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
     /// cluster.simulate_crash().await;
-    /// assert_eq!(cluster.unfinished().await?[0].why(), kwdb_scale::Why::Interrupted);
+    /// assert_eq!(cluster.unfinished().await?[0].state(), kwdb_scale::State::Interrupted);
     /// # Ok(()) }
     /// ```
     #[cfg(feature = "sim")]

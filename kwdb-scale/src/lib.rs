@@ -322,7 +322,7 @@ pub use cluster::Cluster;
 pub use draft::Draft;
 pub use error::{Error, ErrorReason};
 pub use history::{
-    Asked, Damaged, History, Intervention, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, State, Why,
+    Asked, Damaged, History, Intervention, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, State,
 };
 pub use hooks::{HookResult, Hooks};
 pub use inspect::figures::Figure;

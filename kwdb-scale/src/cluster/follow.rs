@@ -6,7 +6,7 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{History, Why};
+use crate::history::{History, State};
 use crate::progress::{Events, NOT_SHARED, Snapshot, remote};
 
 /// Time within which an operation notices that its store is down.
@@ -90,7 +90,7 @@ impl Cluster {
 
     /// Returns `true` if an operation holds a custom lock, and does not run on this machine.
     async fn runs_out_of_sight(&self) -> bool {
-        let is_running = |history: History| history.operations().any(|past| past.why() == Some(Why::Running));
+        let is_running = |history: History| history.operations().any(|past| past.state() == State::Running);
         !self.0.extras.wrap.is_empty()
             && self.recent_history().await.is_ok_and(is_running)
             && matches!(self.running(), Ok(None))

@@ -12,7 +12,7 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{Damaged, Finished, History, Past, Revision, Why, new_journal_id};
+use crate::history::{Damaged, Finished, History, Past, Revision, State, new_journal_id};
 use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
@@ -205,14 +205,14 @@ impl Cluster {
         let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
         let history = self.recent_history().await.unwrap_or_default().only(cluster);
         let hinders =
-            |past: &&Past| past.why() != Some(Why::Running) && past.ledger().hinders_repair(observation);
+            |past: &&Past| past.state() != State::Running && past.ledger().hinders_repair(observation);
         history.unfinished().into_iter().filter(hinders).cloned().collect()
     }
 
     /// Returns the running operation, if it is a repair whose data is safe.
     pub(crate) async fn running_last_part(&self) -> Option<Past> {
         let history = self.recent_history().await.ok()?.only(&self.id().await.ok()?);
-        let running = history.operations().find(|past| past.why() == Some(Why::Running))?;
+        let running = history.operations().find(|past| past.state() == State::Running)?;
         running.ledger().is_data_safe().then(|| running.clone())
     }
 

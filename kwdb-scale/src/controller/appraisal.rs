@@ -131,7 +131,7 @@ impl Controller {
     /// Reads whether a rewrite or a person has switched on the balancing that an operation has left off. A round's
     /// observation has no settings.
     async fn is_held_balancing_on(&self, history: &History, observation: &Observation) -> Option<bool> {
-        history.last_balancing_holder().filter(|holder| holder.why().is_none())?;
+        history.last_balancing_holder().filter(|holder| holder.state().has_ended())?;
 
         let settings = self.cluster.ports_of(observation).settings;
         let reading = settings.get(&observation.gateway, TS_REBALANCE);

@@ -37,7 +37,7 @@ impl Reader {
 
         // An operation that has finished meanwhile has moved replicas, so the cached scan of the ranges is
         // outdated.
-        let finished = history.operations().filter(|past| past.why().is_none()).count();
+        let finished = history.operations().filter(|past| past.state().has_ended()).count();
         if finished != self.finished_operations {
             self.forget_scan();
         }

@@ -18,7 +18,7 @@ impl Finished {
         let mut by_id = self.by_id();
         for entry in &history.0 {
             if let Entry::Operation(past) = entry
-                && past.why().is_none()
+                && past.state().has_ended()
                 && !by_id.contains_key(&past.id)
             {
                 by_id.insert(past.id.clone(), past.clone());

@@ -2,7 +2,7 @@
 
 use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Purpose, Record, StopReason};
 
-use super::Why;
+use super::State;
 use super::initiator::is_controller;
 
 /// Returns a token if a person has paused, stopped or undone the operation. A controller leaves the operation
@@ -48,8 +48,7 @@ fn is_intervention(record: &Record) -> bool {
     }
 }
 
-/// Returns `true` if a person has undone the operation, stopped it (`Why::Paused`), paused it so that no data
-/// moves (`Why::Suspended`), or recommissioned one of its nodes.
+/// Returns `true` if a person has undone the operation, stopped it, paused it, or recommissioned one of its nodes.
 fn is_halted_by_person(ledger: &Ledger) -> bool {
     // If the operation has completed, a request to halt it came too late to count.
     if matches!(ledger.ended, Some(End::Done(_))) {
@@ -58,8 +57,8 @@ fn is_halted_by_person(ledger: &Ledger) -> bool {
 
     // An operation also undoes itself when it yields to another one.
     let is_undone_by_person = ledger.cancel == Some(Cancel::Undo) && ledger.yielded_to.is_empty();
-    let why = Why::from_ledger(ledger);
+    let state = State::at_rest(ledger);
     is_undone_by_person
         || ledger.is_suspending()
-        || matches!(why, Some(Why::Paused | Why::Suspended | Why::Stopped(StopReason::Recommissioned)))
+        || matches!(state, State::LeftMoving | State::Paused | State::Stopped(StopReason::Recommissioned))
 }

@@ -32,7 +32,7 @@ pub use interventions::{Asked, Intervention};
 pub(crate) use journal_id::{key_in_id, new_journal_id, plan_in_id, truncate_name};
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;
-pub use past::{Past, PastStep, Resumption, Why};
+pub use past::{Past, PastStep, Resumption};
 pub(crate) use revision::Revision;
 pub use state::State;
 

@@ -12,14 +12,12 @@ use kwdb_scale_core::plan::cure::{Cure, name_dead_nodes};
 use kwdb_scale_core::stored::is_generic_advice;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 
-use super::{Damaged, History, Overlap, Past, Why};
+use super::{Damaged, History, Overlap, Past, State};
 
-/// The state of an operation, and the actions that are possible now.
+/// The actions that are possible now with an operation.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Outlook {
-    /// The reason why it has not ended. `None` if it has ended or was refused.
-    pub why: Option<Why>,
     /// The possible actions. If a person has to act before the operation can continue, that comes first.
     pub cures: Vec<Cure>,
     /// The reasons why resuming or undoing is not among the cures.
@@ -49,40 +47,39 @@ struct Choices {
 }
 
 impl History {
-    /// Returns the state of an operation and the possible actions. Performs no I/O.
+    /// Returns what can be done with an operation. Performs no I/O.
     ///
     /// The history records which operation is running. Without an observation, changes to the cluster since
     /// the journal's last record are not considered.
     pub fn outlook(&self, past: &Past, observation: Option<&Observation>) -> Outlook {
-        self.outlook_of(past.id(), past.ledger(), past.why(), observation)
+        self.outlook_of(past.id(), past.ledger(), past.state(), observation)
     }
 
     /// Says how the operation `id` can go on, like [`outlook`](Self::outlook), but from a ledger that may be
-    /// newer than the history's. `why` is the reason why it is unfinished, and `None` if it has ended or was
-    /// refused.
+    /// newer than the history's.
     pub(crate) fn outlook_of(
         &self,
         id: &str,
         ledger: &Ledger,
-        why: Option<Why>,
+        state: State,
         observation: Option<&Observation>,
     ) -> Outlook {
-        let mut outlook = Outlook { why, ..Outlook::default() };
-        match (why, &ledger.ended) {
+        let mut outlook = Outlook::default();
+        match (state, &ledger.ended) {
             // Another process has taken the lock, so this ledger cannot tell whether a resume or an undo is
             // possible.
             _ if ledger.is_outdated => {
                 outlook.cures.extend(manual_cures(ledger));
                 outlook.marked = marked_nodes(ledger, observation);
             }
-            (Some(Why::Running), _) => outlook.cures.push(Cure::WAIT_FOR_RUNNING),
-            (Some(why), _) => return self.outlook_of_unfinished(id, ledger, why, observation),
+            (State::Running, _) => outlook.cures.push(Cure::WAIT_FOR_RUNNING),
+            _ if !state.has_ended() => return self.outlook_of_unfinished(id, ledger, state, observation),
             // It was refused or has yielded, so it cannot be resumed. A new plan would be refused while
             // another operation is unfinished.
-            (None, Some(End::Stopped(_))) if matches!(self.newest_unfinished(), Ok(Some(_))) => {
+            (_, Some(End::Stopped(_))) if matches!(self.newest_unfinished(), Ok(Some(_))) => {
                 outlook.cures.push(Cure::Person("resume or undo the unfinished operation first".to_owned()));
             }
-            (None, _) => outlook.cures.extend(manual_cures(ledger)),
+            _ => outlook.cures.extend(manual_cures(ledger)),
         }
         outlook
     }
@@ -92,7 +89,7 @@ impl History {
         &self,
         id: &str,
         ledger: &Ledger,
-        why: Why,
+        state: State,
         observation: Option<&Observation>,
     ) -> Outlook {
         let removed = nodes_of_class(observation, NodeClass::Removed);
@@ -110,7 +107,7 @@ impl History {
                 recommissioned_by_others(ledger, observation).map(Obstacle::Recommissioned)
             };
             // If one of its nodes was recommissioned, the operation can only be undone.
-            let can_resume = obstacle.is_none() && why != Why::Stopped(StopReason::Recommissioned);
+            let can_resume = obstacle.is_none() && state != State::Stopped(StopReason::Recommissioned);
             obstacles.extend(obstacle);
 
             // An undo is pointless if the nodes have left for good and nothing needs restoring, unless it is
@@ -120,8 +117,8 @@ impl History {
             Choices { can_resume, can_undo: is_undo_safe && is_undo_useful }
         };
 
-        let cures = list_cures(choices, id, ledger, why, observation);
-        Outlook { why: Some(why), cures, obstacles, marked }
+        let cures = list_cures(choices, id, ledger, state, observation);
+        Outlook { cures, obstacles, marked }
     }
 
     fn undo_obstacles(&self, id: &str, ledger: &Ledger) -> Vec<Obstacle> {
@@ -165,7 +162,7 @@ fn list_cures(
     choices: Choices,
     id: &str,
     ledger: &Ledger,
-    why: Why,
+    state: State,
     observation: Option<&Observation>,
 ) -> Vec<Cure> {
     let Choices { can_resume, can_undo } = choices;
@@ -173,13 +170,13 @@ fn list_cures(
     let other_dead = &nodes_of_class(observation, NodeClass::Dead) - &gone;
 
     let mut cures = Vec::new();
-    let was_recommissioned = why == Why::Stopped(StopReason::Recommissioned);
+    let was_recommissioned = state == State::Stopped(StopReason::Recommissioned);
     if can_resume || (can_undo && was_recommissioned) {
         cures.extend(manual_cures(ledger));
     }
     if can_resume
         && cures.is_empty()
-        && let Why::Stopped(reason) = why
+        && let State::Stopped(reason) = state
     {
         cures.extend(default_manual_cure(ledger, reason, &other_dead, observation));
     }
@@ -192,7 +189,7 @@ fn list_cures(
     }
 
     // A hook often works at the next attempt, so this comes after the resume.
-    if can_resume && why == Why::Stopped(StopReason::Hook) {
+    if can_resume && state == State::Stopped(StopReason::Hook) {
         cures.push(Cure::Person(
             "if the hook keeps failing, repair it or the service that it calls".to_owned(),
         ));
@@ -200,7 +197,7 @@ fn list_cures(
 
     // If the run has stopped for machines that do not answer, the caller may state that they are gone.
     let machines = ledger.awaited_machines(&nodes_of_class(observation, NodeClass::Removed));
-    if can_resume && has_looked_for_machines(ledger, why) && !machines.is_empty() {
+    if can_resume && has_looked_for_machines(ledger, state) && !machines.is_empty() {
         cures.push(Cure::ResumeIfGone { id: id.to_owned(), machines });
     }
 
@@ -225,9 +222,9 @@ fn list_cures(
 
 /// Returns `true` if the last run has ended where it needs an answer from a machine. Otherwise a plain resume
 /// may well do.
-fn has_looked_for_machines(ledger: &Ledger, why: Why) -> bool {
+fn has_looked_for_machines(ledger: &Ledger, state: State) -> bool {
     let is_stopping = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Stop { .. }));
-    why != Why::Interrupted && (is_stopping || ledger.cancel == Some(Cancel::Undo))
+    state != State::Interrupted && (is_stopping || ledger.cancel == Some(Cancel::Undo))
 }
 
 /// Returns what a person must do before resuming, for a stop that recommends nothing itself.

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Record, StopReason};
+use kwdb_scale_core::execute::{End, JournalRecord, Ledger, Record, StopReason};
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
 use super::crashes::CrashRecords;
 use super::hold::{hold_token, is_withdrawal};
@@ -15,49 +15,6 @@ use super::journal_id::initiator_in_id;
 use super::state::State;
 use crate::progress::Snapshot;
 use crate::text;
-
-/// The reason why an operation has not ended. To show an operation, use its [`State`]. To act on it, use its
-/// [`Next`](crate::Next).
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Why {
-    /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it. If it was being
-    /// undone or suspended, resuming completes that.
-    Interrupted,
-    /// A person asked it to stop, and decides when it continues. **Data keeps moving**: its nodes stay
-    /// marked, and KWDB empties them without the guard. To stop that too, [suspend](crate::Cluster::suspend)
-    /// the operation.
-    ///
-    /// Ctrl-C and [`Operation::stop`](crate::Operation::stop) lead here. `kwscale pause` leads to
-    /// [`Suspended`](Self::Suspended).
-    Paused,
-    /// It stopped by itself. Check the reason before you resume it.
-    Stopped(StopReason),
-    /// It is running, in this process or in another one that shares the lock.
-    Running,
-    /// It was [suspended](crate::Operation::suspend): no data moves, and balancing is off until it is resumed
-    /// or undone.
-    #[doc(alias = "pause")]
-    Suspended,
-}
-
-impl Why {
-    /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
-    pub(crate) fn from_ledger(ledger: &Ledger) -> Option<Self> {
-        // The names differ from the commands: `Suspended` is a completed `kwscale pause`, after which no data
-        // moves. `Paused` is a plain stop such as Ctrl-C, whose request is `Cancel::Leave`.
-        match &ledger.ended {
-            None | Some(End::Stopped(_)) if ledger.is_suspended() => Some(Self::Suspended),
-            None if ledger.cancel == Some(Cancel::Leave) => Some(Self::Paused),
-            None => Some(Self::Interrupted),
-            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Cancelled => Some(Self::Paused),
-            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Shutdown => Some(Self::Interrupted),
-            Some(End::Stopped(stopped)) if !stopped.reason.is_final() => Some(Self::Stopped(stopped.reason)),
-            Some(_) => None,
-        }
-    }
-}
 
 /// An operation that a journal records.
 #[derive(Clone)]
@@ -249,14 +206,12 @@ impl Past {
         &self.steps
     }
 
-    /// Returns the reason why it has not ended. Returns `None` if it has ended or was refused.
-    pub fn why(&self) -> Option<Why> {
-        if self.is_running { Some(Why::Running) } else { Why::from_ledger(&self.ledger) }
+    /// Returns its state.
+    pub fn state(&self) -> State {
+        if self.is_running { State::Running } else { State::at_rest(&self.ledger) }
     }
 
-    /// Returns the `result` of its JSON, which is coarser than its [`state`](Self::state): `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or
-    /// `cut_off`.
-    pub fn result(&self) -> &'static str {
+    fn result_in_json(&self) -> &'static str {
         match &self.ledger.ended {
             None if self.is_running => "running",
             None => "cut_off",
@@ -272,7 +227,7 @@ impl Past {
 
     /// Returns the time since which its suspension keeps balancing off, if it still does.
     pub fn balancing_off_since(&self) -> Option<Timestamp> {
-        let has_ended = self.why().is_none();
+        let has_ended = self.state().has_ended();
         if has_ended || self.ledger.restorable().is_empty() {
             return None;
         }
@@ -477,7 +432,6 @@ struct Summary<'a> {
     warnings: Vec<Warning>,
     steps_done: usize,
     steps: usize,
-    why: Option<Why>,
     end: Option<&'a End>,
 }
 
@@ -498,17 +452,16 @@ impl Serialize for Past {
             ended: self.ended(),
             state: self.state(),
             seconds: self.running_time.as_secs(),
-            result: self.result(),
+            result: self.result_in_json(),
             message: match ended {
                 Some(End::Stopped(stopped)) => Some(&stopped.message),
                 _ => None,
             },
             balancing_off_since: self.balancing_off_since(),
-            failed_hooks: if self.why().is_some() { Vec::new() } else { self.ledger.failed_hooks() },
+            failed_hooks: if !self.state().has_ended() { Vec::new() } else { self.ledger.failed_hooks() },
             warnings: self.warnings(),
             steps_done: *cursor,
             steps: plan.steps.len(),
-            why: self.why(),
             end: ended.as_ref(),
         };
         summary.serialize(serializer)

@@ -49,7 +49,7 @@ impl History {
     ) -> Result<Self, PortError> {
         let recent = journals.recent(count).await?;
         let mut history = Self::read(journals, recent.clone(), known).await?;
-        let not_ended: Vec<&Past> = history.operations().filter(|past| past.why().is_some()).collect();
+        let not_ended: Vec<&Past> = history.operations().filter(|past| !past.state().has_ended()).collect();
 
         // The newest journals have no gaps.
         let oldest_of_newest = recent.iter().rev().take(count).next_back();

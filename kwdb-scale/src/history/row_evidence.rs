@@ -8,7 +8,7 @@ use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_core::warning::WarningKind;
 
-use super::{History, Past, Why};
+use super::{History, Past, State};
 
 /// The variants go from good to bad, and the worst removal of a node decides.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -71,7 +71,7 @@ impl Evidence {
             Self::Vouched
         } else if ledger.skips_counts() || seems_skipped {
             Self::CountSkipped
-        } else if repair.why() == Some(Why::Running) {
+        } else if repair.state() == State::Running {
             Self::RepairRuns
         } else {
             Self::Uncompared

@@ -1,9 +1,7 @@
 //! The state of an operation as one value.
 
-use kwdb_scale_core::execute::{End, StopReason};
+use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use serde::{Deserialize, Serialize};
-
-use super::{Past, Why};
 
 /// The state of an operation, whether it runs, rests or has ended.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -12,7 +10,7 @@ use super::{Past, Why};
 pub enum State {
     /// It runs, in this process or in another one.
     Running,
-    /// Its process has exited or was killed.
+    /// Its process has exited or was killed. If it was being undone or paused, a resume completes that.
     Interrupted,
     /// It was [paused](crate::Operation::pause), and no data moves.
     Paused,
@@ -30,19 +28,27 @@ pub enum State {
     Yielded,
 }
 
-impl Past {
-    /// Returns its state.
-    pub fn state(&self) -> State {
-        match (self.why(), &self.ledger.ended) {
-            (Some(Why::Running), _) => State::Running,
-            (Some(Why::Interrupted), _) | (None, None) => State::Interrupted,
-            (Some(Why::Suspended), _) => State::Paused,
-            (Some(Why::Paused), _) => State::LeftMoving,
-            (Some(Why::Stopped(reason)), _) => State::Stopped(reason),
-            (None, Some(End::Done(_))) => State::Done,
-            (None, Some(End::Undone(_))) => State::Undone,
-            (None, Some(End::Stopped(stopped))) if stopped.reason == StopReason::Yielded => State::Yielded,
-            (None, Some(End::Stopped(_))) => State::Refused,
+impl State {
+    /// Returns `true` if it can neither be resumed nor undone any more.
+    pub fn has_ended(self) -> bool {
+        matches!(self, Self::Done | Self::Undone | Self::Refused | Self::Yielded)
+    }
+
+    /// Returns the state of an operation that does not run.
+    pub(crate) fn at_rest(ledger: &Ledger) -> Self {
+        match &ledger.ended {
+            None | Some(End::Stopped(_)) if ledger.is_suspended() => Self::Paused,
+            None if ledger.cancel == Some(Cancel::Leave) => Self::LeftMoving,
+            None => Self::Interrupted,
+            Some(End::Done(_)) => Self::Done,
+            Some(End::Undone(_)) => Self::Undone,
+            Some(End::Stopped(stopped)) => match stopped.reason {
+                StopReason::Cancelled => Self::LeftMoving,
+                StopReason::Shutdown => Self::Interrupted,
+                StopReason::Refused => Self::Refused,
+                StopReason::Yielded => Self::Yielded,
+                reason => Self::Stopped(reason),
+            },
         }
     }
 }

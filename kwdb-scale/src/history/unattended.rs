@@ -9,7 +9,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::warning::WarningKind;
 
-use super::{History, Past, Why};
+use super::{History, Past, State};
 use crate::next::Next;
 
 /// These add up to the quarter of an hour after which a controller raises an alert.
@@ -24,7 +24,7 @@ const DELAYS: [Duration; 5] = [
 impl History {
     /// Returns what a service should do with an operation. `now` is the time of the observation by our clock.
     pub(crate) fn next_for(&self, past: &Past, observation: Option<&Observation>, now: Timestamp) -> Next {
-        let next = next_by_ledger(past.ledger(), past.why(), past.stops);
+        let next = next_by_ledger(past.ledger(), past.state(), past.stops);
         if past.is_stopped_for_rows {
             return Next::CallPerson;
         }
@@ -68,16 +68,16 @@ pub(crate) fn allow_resume(cures: &[Cure], past: &Past) -> bool {
 pub(crate) fn next_by_ledger(ledger: &Ledger, why: Option<Why>, stops: usize) -> Next {
     let Some(why) = why else { return next_after_end(ledger) };
     match why {
-        Why::Running | Why::Paused | Why::Suspended => Next::Leave,
+        State::Running | State::LeftMoving | State::Paused => Next::Leave,
         _ if ledger.has_guard_given_up() => Next::CallPerson,
         // The run may have ended before it could stop for that crash.
         _ if !ledger.crashes.is_empty() && ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending() => {
             Next::CallPerson
         }
-        Why::Interrupted => Next::ResumeAfter(Duration::ZERO),
+        State::Interrupted => Next::ResumeAfter(Duration::ZERO),
         // A stream stays enabled until someone switches it off.
-        Why::Stopped(reason) if reason == StopReason::Streams || !reason.is_resumable() => Next::CallPerson,
-        Why::Stopped(_) => {
+        State::Stopped(reason) if reason == StopReason::Streams || !reason.is_resumable() => Next::CallPerson,
+        State::Stopped(_) => {
             DELAYS.get(stops.saturating_sub(1)).copied().map_or(Next::CallPerson, Next::ResumeAfter)
         }
     }

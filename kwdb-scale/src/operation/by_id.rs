@@ -119,7 +119,7 @@ impl Operation {
         let past = self.try_to_pause().await?;
         match past.state() {
             State::Paused => Ok(()),
-            _ if past.why().is_none() => Err(Error::Ended(format!("the operation has ended: {past}"))),
+            _ if past.state().has_ended() => Err(Error::Ended(format!("the operation has ended: {past}"))),
             _ => Err(cannot_pause(past.to_string())),
         }
     }

@@ -17,7 +17,7 @@ use super::pause_request::{cannot_pause, may_suspend, must_be_no_repair};
 use crate::cluster::{Cluster, OPTIONAL_READ_DEADLINE};
 use crate::error::Error;
 use crate::history::unattended::next_by_ledger;
-use crate::history::{Outlook, Why, truncate_name};
+use crate::history::{Outlook, State, truncate_name};
 use crate::next::Next;
 use crate::progress::{Event, Events, SharedRun, Snapshot};
 
@@ -168,7 +168,7 @@ impl Operation {
     }
 
     /// Stops the operation at the same safe point as [`stop`](Self::stop), so that your process can exit. The
-    /// operation becomes [`Why::Interrupted`](crate::Why::Interrupted), which a service resumes at its next
+    /// operation becomes [`State::Interrupted`](crate::State::Interrupted), which a service resumes at its next
     /// start.
     ///
     /// Exiting without this loses no record, but it leaves ranges unguarded while they drop replicas. A
@@ -344,7 +344,7 @@ impl Operation {
         Box::pin(async move {
             let mut ledger = Ledger::clone(&self.ledger());
             ledger.ended = Some(end.clone());
-            let why = Why::from_ledger(&ledger);
+            let why = State::at_rest(&ledger);
 
             let cluster = &self.0.cluster;
             let reading = cluster.history_since(id, &ledger.plan.cluster_id);
@@ -358,13 +358,13 @@ impl Operation {
             let observation = match why {
                 None => None,
                 // Before a mark, only a repair depends on the cluster, because its lost node may have returned.
-                Some(Why::Paused | Why::Interrupted)
+                Some(State::LeftMoving | State::Interrupted)
                     if ledger.marked.is_empty() && !ledger.plan.marks_dead_nodes() =>
                 {
                     None
                 }
                 // Do not observe after a panic: the port would probably panic again.
-                Some(Why::Stopped(StopReason::Panicked)) => None,
+                State::Stopped(StopReason::Panicked) => None,
                 Some(_) => cluster.observe_briefly().await,
             };
 

@@ -14,7 +14,7 @@ use super::pause_request::{
 use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{Past, Why, truncate_name};
+use crate::history::{Past, State, truncate_name};
 
 /// The time that a running operation has to confirm a request.
 const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ impl Cluster {
     /// the suspension.
     ///
     /// If the future is dropped, the task does not start and the lock is released. If the journal already has
-    /// the request, the operation is listed as [interrupted](Why::Interrupted).
+    /// the request, the operation is listed as [interrupted](State::Interrupted).
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
@@ -62,7 +62,7 @@ impl Cluster {
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
     /// let history = cluster.history().await?;
-    /// if let Some(past) = history.operations().find(|past| past.why() == Some(kwdb_scale::Why::Running)) {
+    /// if let Some(past) = history.operations().find(|past| past.state() == Some(kwdb_scale::State::Running)) {
     ///     cluster.suspend_running(past).await?;
     /// }
     /// # Ok(()) }
@@ -109,7 +109,7 @@ impl Cluster {
             let current =
                 Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
             let has_ended =
-                |current: &Past| current.ledger().ended.is_some() && current.why() != Some(Why::Interrupted);
+                |current: &Past| current.ledger().ended.is_some() && current.state() != State::Interrupted;
             if current.is_some_and(|current| current.ledger().is_suspending() || has_ended(&current)) {
                 return Ok(());
             }
@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     async fn runs_elsewhere(&self, past: &Past) -> Result<bool, Error> {
-        Ok(self.read_operation(past.id()).await?.is_some_and(|now| now.why() == Some(Why::Running)))
+        Ok(self.read_operation(past.id()).await?.is_some_and(|now| now.state() == State::Running))
     }
 
     /// Asks another process on this machine to pause, by creating a file. That process confirms the request

@@ -57,7 +57,7 @@ impl Cluster {
             let has_effect =
                 |past: &Past| !matches!(past.state(), State::Refused | State::Yielded | State::Undone);
             let run = match self.find_operation(&plan.id, has_effect).await? {
-                Some(past) if past.why().is_some() => return Ok(Recheck::AlreadyRun(Box::new(past))),
+                Some(past) if !past.state().has_ended() => return Ok(Recheck::AlreadyRun(Box::new(past))),
                 done => done,
             };
 

@@ -21,7 +21,7 @@ use super::lock::HeldLock;
 use super::pause_request::POLL;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{Past, Why};
+use crate::history::{Past, State};
 
 /// A repair that finds the lock under this label only has to wait for a moment.
 pub(crate) const CURE_LOCK_LABEL: &str = "a cure of rows";
@@ -102,7 +102,7 @@ impl Cluster {
 
     async fn is_run_only_holding(&self) -> bool {
         let history = self.recent_history().await.unwrap_or_default();
-        history.operations().any(|past| past.why() == Some(Why::Running) && past.ledger().only_holds())
+        history.operations().any(|past| past.state() == State::Running && past.ledger().only_holds())
     }
 
     /// Returns `true` if the lock's holder is no obstacle to a repair.

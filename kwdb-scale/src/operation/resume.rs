@@ -18,7 +18,7 @@ use super::reopen::Reopened;
 use super::spawn::Run;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::{self, Past, Revision, Why};
+use crate::history::{self, Past, Revision, State};
 use crate::review::again::Configuration;
 use crate::review::validate::must_be_acceptable;
 
@@ -84,7 +84,7 @@ impl Cluster {
     /// Resumes an operation as a task. If an undo or a suspension has begun, completes that instead.
     ///
     /// If the future is dropped, the task does not start and the lock is released. If the journal already has
-    /// the request, the operation is listed as [interrupted](Why::Interrupted), even if it was paused before.
+    /// the request, the operation is listed as [interrupted](State::Interrupted), even if it was paused before.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster, id: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -126,7 +126,7 @@ impl Cluster {
     /// the undo.
     ///
     /// If the future is dropped, the task does not start and the lock is released. If the journal already has
-    /// the request, the operation is listed as [interrupted](Why::Interrupted).
+    /// the request, the operation is listed as [interrupted](State::Interrupted).
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
@@ -195,7 +195,7 @@ impl Cluster {
             }
 
             // Much may have changed during a pause, so the checks are repeated before nodes are marked again.
-            let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
+            let ends_pause = past.state() == State::Paused && purpose.is_none();
             if ends_pause && let Some(request) = ledger.next_removal() {
                 self.check_again(&request, &[], Configuration::Compare).await?;
             }
@@ -265,8 +265,8 @@ impl Cluster {
     ) -> Result<(), Error> {
         let current =
             Past::read(&*self.0.journals, listed.id()).await.map_err(|e| Error::port("the journals", e))?;
-        // An operation that has ended has no `why`. It passes here, because the executor refuses it.
-        if !current.is_some_and(|current| current.why().is_some() && is_outdated(&current)) {
+        // An operation that has ended passes here, because the executor refuses it.
+        if !current.is_some_and(|current| !current.state().has_ended() && is_outdated(&current)) {
             return Ok(());
         }
 

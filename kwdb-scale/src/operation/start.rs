@@ -48,7 +48,7 @@ impl Cluster {
     /// A repair displaces a running one whose [data is safe](kwdb_scale_core::execute::Ledger::is_data_safe).
     ///
     /// If the future is dropped, the task does not start and the lock is released. If the journal was already
-    /// written, the operation is listed as [interrupted](crate::Why::Interrupted). Once this returns,
+    /// written, the operation is listed as [interrupted](crate::State::Interrupted). Once this returns,
     /// dropping the [`Operation`] does not stop it.
     ///
     /// ```no_run

@@ -87,7 +87,7 @@ impl Cluster {
             causes.insert(left.past().id().to_owned(), describe(left.past(), left.cures()));
         }
         if let Some(newest) = history.operations().next()
-            && newest.why().is_none()
+            && newest.state().has_ended()
             && next_by_ledger(newest.ledger(), None, 0) == Next::CallPerson
         {
             causes.insert(newest.id().to_owned(), describe(newest, &[]));

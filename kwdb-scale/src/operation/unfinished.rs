@@ -9,7 +9,7 @@ use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::cluster::journals::damage_error;
 use crate::error::Error;
-use crate::history::{Past, Why};
+use crate::history::{Past, State};
 use crate::next::Next;
 
 /// # Finding unfinished operations
@@ -51,16 +51,14 @@ impl Cluster {
         }
 
         let mut list = history.unfinished();
-        list.retain(|past| past.why() != Some(Why::Running));
+        list.retain(|past| past.state() != State::Running);
         let observation = if list.is_empty() { None } else { self.observe_briefly().await };
         let now = self.ports().clock.now();
 
         let mut unfinished = Vec::new();
         for past in list {
             let outlook = history.outlook(past, observation.as_ref());
-            let Some(why) = outlook.why else { continue };
             unfinished.push(Unfinished {
-                why,
                 next: history.next_for(past, observation.as_ref(), now),
                 cures: outlook.cures,
                 past: past.clone(),
@@ -75,7 +73,6 @@ impl Cluster {
 #[derive(Clone)]
 pub struct Unfinished {
     past: Past,
-    why: Why,
     next: Next,
     cures: Vec<Cure>,
     cluster: Cluster,
@@ -83,14 +80,17 @@ pub struct Unfinished {
 
 impl fmt::Debug for Unfinished {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Unfinished").field("past", &self.past).field("why", &self.why).finish_non_exhaustive()
+        f.debug_struct("Unfinished")
+            .field("past", &self.past)
+            .field("next", &self.next)
+            .finish_non_exhaustive()
     }
 }
 
 impl Unfinished {
-    /// Returns the reason why it has not ended.
-    pub fn why(&self) -> Why {
-        self.why
+    /// Returns its state.
+    pub fn state(&self) -> State {
+        self.past.state()
     }
 
     /// Returns what an unattended service should do with it.

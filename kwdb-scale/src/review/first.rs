@@ -8,7 +8,7 @@ use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::Why;
+use crate::history::State;
 
 impl Cluster {
     /// Turns a refusal into an error whose cures allow for other operations. For example, a check advises
@@ -62,7 +62,7 @@ impl Cluster {
         let starting: Vec<HostName> =
             ledger.started.iter().filter(|host| !ledger.joined.contains_key(*host)).cloned().collect();
         let comes_first =
-            past.why() == Some(Why::Running) || !starting.is_empty() || ledger.marked.iter().any(is_leaving);
+            past.state() == State::Running || !starting.is_empty() || ledger.marked.iter().any(is_leaving);
         if !comes_first {
             return None;
         }

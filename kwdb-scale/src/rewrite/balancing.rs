@@ -71,7 +71,7 @@ impl Cluster {
             has_restored = end_hold(past.ledger(), stopped, by, &ports, now).await.map_err(failure)?;
         }
 
-        if let Some(holder) = history.balancing_holder(now).filter(|holder| holder.why().is_none()) {
+        if let Some(holder) = history.balancing_holder(now).filter(|holder| holder.state().has_ended()) {
             // A pause still needs balancing off, and its resume inherits the hold.
             if history.unfinished().iter().any(|past| past.ledger().is_suspended()) {
                 return Ok(has_restored);

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{OnProgress, RewriteProgress, refusal};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{Past, Why};
+use crate::history::{Past, State};
 use crate::operation::ResumeOptions;
 
 /// KWDB begins to move replicas as soon as it answers.
@@ -156,7 +156,7 @@ impl Holding<'_> {
         let ledger = past.ledger();
         let holds_by_itself =
             ledger.why_data_is_held().is_some() || !ledger.find_restarted(observation).is_empty();
-        let is_running = past.why() == Some(Why::Running);
+        let is_running = past.state() == State::Running;
         if is_running && !holds_by_itself {
             return Err(refusal(Obstacle {
                 check: "rewrite-lock",
@@ -225,7 +225,7 @@ fn needs_hold(past: &Past, observation: &Observation) -> bool {
 
     let is_marked =
         |id| observation.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(true));
-    let is_held = ledger.why_data_is_held().is_some() && past.why() != Some(Why::Interrupted);
+    let is_held = ledger.why_data_is_held().is_some() && past.state() != State::Interrupted;
     !is_held || ledger.marks_to_hold(observation).iter().any(is_marked)
 }
 

@@ -7,7 +7,7 @@ use kwdb_scale::core::execute::{JournalRecord, Ports, Record};
 use kwdb_scale::core::ports::{Journal, PortError, PortErrorKind};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{
-    Change, Cluster, ClusterBuilder, Cure, NodeId, Options, Past, StopReason, Why, async_trait,
+    Change, Cluster, ClusterBuilder, Cure, NodeId, Options, Past, State, StopReason, async_trait,
 };
 
 use crate::large::PATIENCE;
@@ -209,7 +209,7 @@ async fn refused_removal_of_a_dead_node_does_not_undo_a_paused_operation() {
 
     let refused = cluster.start(repair).await.unwrap().wait().await.unwrap_err();
     assert_eq!(refused.reason(), Some(StopReason::Refused));
-    assert_eq!(cluster.history().await.unwrap().get(paused.id()).unwrap().why(), Some(Why::Suspended));
+    assert_eq!(cluster.history().await.unwrap().get(paused.id()).unwrap().state(), State::Paused);
 }
 
 #[tokio::test]

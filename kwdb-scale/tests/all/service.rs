@@ -12,7 +12,7 @@ use kwdb_scale::core::ports::{
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, ClusterSpec, Cure, Error, Finding, HostName, HostSpec, NodeId,
-    ResumeOptions, Severity, SpecError, StopReason, Why, async_trait,
+    ResumeOptions, Severity, SpecError, State, StopReason, async_trait,
 };
 use serde_json::json;
 use tracing::Instrument as _;
@@ -110,7 +110,7 @@ async fn panic_in_a_port_stops_the_operation_as_panicked() {
     assert!(!stopped.evidence().is_empty());
     assert!(operation.snapshot().end.is_some());
     let past = newest(&cluster).await;
-    assert_eq!(past.why(), Some(Why::Stopped(StopReason::Panicked)));
+    assert_eq!(past.state(), State::Stopped(StopReason::Panicked));
 }
 
 #[tokio::test]
@@ -240,7 +240,7 @@ async fn other_instance_sees_a_stalled_operation_as_running_until_its_shutdown()
 
     assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Shutdown));
 
-    assert_eq!(other_instance.unfinished().await.unwrap().first().unwrap().why(), Why::Interrupted);
+    assert_eq!(other_instance.unfinished().await.unwrap().first().unwrap().state(), State::Interrupted);
 }
 
 #[tokio::test]

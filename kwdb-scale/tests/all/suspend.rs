@@ -11,7 +11,7 @@ use kwdb_scale::core::ports::{Journal, LockGuard, OperationLock, PortError, Port
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Redistribution, Why};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Redistribution, State};
 
 use crate::large::{Layout, PATIENCE, rate_and_balance_settings, until, until_replicas_move};
 use crate::switches::Switches as _;
@@ -43,7 +43,7 @@ async fn start_and_suspend(world: &World, cluster: &Cluster, change: Change) -> 
     operation.suspend_at(world.now() + Duration::from_secs(25)).unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     let past = newest(cluster).await;
-    assert_eq!(past.why(), Some(Why::Suspended));
+    assert_eq!(past.state(), State::Paused);
     past
 }
 
@@ -321,11 +321,11 @@ async fn accepted_undo_survives_a_crash() {
     cluster.simulate_crash().await;
 
     let past = newest(&cluster).await;
-    assert_eq!(past.why(), Some(Why::Interrupted));
+    assert_eq!(past.state(), State::Interrupted);
 
     // The resume completes the undo, and not the scale-in.
     let _ = cluster.resume(&past).await.unwrap().wait().await;
-    assert_eq!(newest(&cluster).await.why(), None, "the operation must no longer be unfinished");
+    assert!(newest(&cluster).await.state().has_ended(), "the operation must no longer be unfinished");
     assert!(world.cluster().listening(&SimHost::numbered(4).address), "n4 must not have been stopped");
 }
 
@@ -336,11 +336,11 @@ async fn accepted_pause_survives_a_crash() {
     cluster.simulate_crash().await;
 
     let past = newest(&cluster).await;
-    assert_eq!(past.why(), Some(Why::Interrupted));
+    assert_eq!(past.state(), State::Interrupted);
 
     // The resume completes the pause, and not the scale-in.
     let _ = cluster.resume(&past).await.unwrap().wait().await;
-    assert_eq!(newest(&cluster).await.why(), Some(Why::Suspended));
+    assert_eq!(newest(&cluster).await.state(), State::Paused);
     assert!(world.cluster().listening(&SimHost::numbered(4).address), "n4 must not have been stopped");
 }
 
@@ -355,7 +355,7 @@ async fn suspend_running_returns_when_the_journal_has_the_request() {
     let past = newest(&cluster).await;
 
     // The pause may or may not have finished before the crash.
-    assert!(past.ledger().is_suspending() || past.why() == Some(Why::Suspended), "{past}");
+    assert!(past.ledger().is_suspending() || past.state() == State::Paused, "{past}");
 }
 
 /// A pause normally recommissions the leaving node. If that node has no replica left, and the operation is
@@ -439,7 +439,7 @@ async fn listed_operation_must_be_listed_again_after_a_person_has_suspended_it()
     assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
 
     let listed_afresh = cluster.unfinished().await.unwrap().remove(0);
-    assert_eq!(listed_afresh.why(), Why::Suspended);
+    assert_eq!(listed_afresh.state(), State::Paused);
     listed_afresh.resume().await.unwrap().wait().await.unwrap();
 }
 
@@ -455,9 +455,8 @@ async fn listed_operation_must_be_listed_again_after_a_person_has_stopped_it() {
 
     assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
 
-    // The API's name for a requested stop is `Why::Paused`.
     let listed_afresh = cluster.unfinished().await.unwrap().remove(0);
-    assert_eq!(listed_afresh.why(), Why::Paused);
+    assert_eq!(listed_afresh.state(), State::LeftMoving);
     listed_afresh.resume().await.unwrap().wait().await.unwrap();
 }
 
@@ -490,7 +489,7 @@ async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted()
     let service = service.ports(move |ports| Ports { lock: lock.clone(), ..ports });
 
     let listed = service.build().await.unwrap().unfinished().await.unwrap().remove(0);
-    assert_eq!(listed.why(), Why::Suspended);
+    assert_eq!(listed.state(), State::Paused);
 }
 
 #[tokio::test]

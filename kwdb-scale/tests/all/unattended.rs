@@ -9,7 +9,7 @@ use kwdb_scale::core::ports::{PortError, PortErrorKind, Ports};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Call, Config, Fault, Faulty, Link, Security, SimHost, Which, World};
 use kwdb_scale::{
-    Certificates, Change, Cluster, ClusterBuilder, ErrorReason, HostName, NodeId, Why, async_trait,
+    Certificates, Change, Cluster, ClusterBuilder, ErrorReason, HostName, NodeId, State, async_trait,
 };
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn closed_handle_runs_no_operation() {
     cluster.close().await;
 
     let unfinished = cluster.unfinished().await.unwrap().remove(0);
-    assert_eq!(unfinished.why(), Why::Interrupted);
+    assert_eq!(unfinished.state(), State::Interrupted);
     for error in [unfinished.resume().await.unwrap_err(), cluster.start(plan).await.unwrap_err()] {
         assert_eq!(error.reason(), Some(ErrorReason::Closed));
         assert!(!error.is_transient());

@@ -188,7 +188,7 @@ async fn recommission_of_all_leaving_nodes_undoes_the_operation() {
     let result = Recommission::plan(&cluster, ["n1", "n4", "n5"]).await.unwrap().run().await.unwrap();
     assert_eq!(result.recommissioned, [NodeId(4), NodeId(5)]);
     assert_eq!(result.not_marked, [NodeId(1)]);
-    assert_eq!(newest(&cluster).await.result(), "undone");
+    assert_eq!(newest(&cluster).await.state(), State::Undone);
 }
 
 async fn unreachable_insecure_cluster_with_credentials(dir: &Path) -> Cluster {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kwdb_scale::core::execute::Stopped;
 use kwdb_scale::{
     Cluster, Cure, End, Error, ErrorReason, Hook, Next, NodeId, NodeRef, Operation, Past, Plan, Recommission,
-    ResumeOptions, Review, ReviewRequest, Start, StopReason, Unfinished, Why,
+    ResumeOptions, Review, ReviewRequest, Start, State, StopReason, Unfinished,
 };
 use tokio::sync::Notify;
 
@@ -110,12 +110,12 @@ impl Scene {
         course: Course,
     ) -> Checked {
         let past = operation.past();
-        let why = past.why().unwrap();
+        let why = past.state();
         self.probe.note(format_args!("{operator:?}: {command:?} of the {} ({why:?})", past.goal()));
 
         // A service resumes an interrupted operation by itself. Only a person's resume ends a pause.
         if matches!(command, Command::Resume | Command::ResumeGone | Command::ResumeAccepting(_))
-            && why != Why::Interrupted
+            && why != State::Interrupted
         {
             self.holds.retain(|id, hold| id != past.id() || hold.is_undo);
         }
@@ -188,8 +188,8 @@ impl Scene {
         }
     }
 
-    async fn unfinished_states(&self, operator: Operator) -> Vec<Why> {
-        self.unfinished(operator).await.iter().map(Unfinished::why).collect()
+    async fn unfinished_states(&self, operator: Operator) -> Vec<State> {
+        self.unfinished(operator).await.iter().map(Unfinished::state).collect()
     }
 
     /// Makes a call that runs an operation, and waits until that has ended or crashed.
@@ -294,7 +294,7 @@ impl Scene {
         // An undo or a pause that crashed must not leave a stopped operation that a service would resume and
         // complete.
         if let Some((past, Command::Undo | Command::Pause)) = command
-            && past.why() != Some(Why::Interrupted)
+            && past.state() != State::Interrupted
         {
             self.hold(past.id(), Hold::default());
         }

@@ -168,9 +168,6 @@ pub(crate) enum Command {
         /// Allow a yes although this condition cannot be tested. The answer gives its name.
         #[arg(long, value_name = "CONDITION", value_delimiter = ',')]
         accept: Vec<Untested>,
-        /// Answer no for any condition that cannot be tested, and is not accepted. That is the default.
-        #[arg(long)]
-        require_proof: bool,
         /// Answer yes although a stream is enabled, or the node runs a pipe. Its target will miss rows.
         #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
         streams: Option<String>,

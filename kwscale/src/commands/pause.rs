@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kwdb_scale::{End, Event, Events, Operation, Past, Progress, State, StopReason, Why};
+use kwdb_scale::{End, Event, Events, Operation, Past, Progress, State, StopReason};
 
 use super::running;
 use crate::cli::{Global, PauseArgs};
@@ -36,7 +36,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     }
 
     // A running operation is paused by its own process. Any other is taken up here, only to pause it.
-    if past.why() == Some(Why::Running) {
+    if past.state() == State::Running {
         pause_running(ui, &cluster.operation(past.id()).await?).await?;
     } else {
         prepare_journal_dir(&cluster, global, journal)?;
@@ -67,7 +67,7 @@ fn find_operation_to_pause<'a>(survey: &'a Survey<'_>, given: Option<&Path>) -> 
     let history = &survey.history;
     let found = if let Some(id) = given.and_then(operation_of) {
         history.unfinished().into_iter().find(|past| past.id() == id)
-    } else if let Some(running) = history.operations().find(|past| past.why() == Some(Why::Running)) {
+    } else if let Some(running) = history.operations().find(|past| past.state() == State::Running) {
         Some(running)
     } else {
         survey.newest_unfinished()?
@@ -83,7 +83,7 @@ fn find_operation_to_pause<'a>(survey: &'a Survey<'_>, given: Option<&Path>) -> 
 fn may_have_marked_nodes(survey: &Survey<'_>, past: &Past) -> bool {
     !survey.outlook(past).marked.is_empty()
         || past.ledger().plan.request.takes_over()
-        || past.why() == Some(Why::Running)
+        || past.state() == State::Running
 }
 
 async fn pause_running(ui: &Ui, operation: &Operation) -> Result<(), Failure> {

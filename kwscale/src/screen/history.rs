@@ -1,7 +1,7 @@
 //! Renders operations: the table of `kwscale history`, and the result and the steps of one.
 
 use kwdb_scale::{
-    Asked, End, History, Intervention, Past, PastStep, Snapshot, StopReason, Warning, WarningKind, Why,
+    Asked, End, History, Intervention, Past, PastStep, Snapshot, State, StopReason, Warning, WarningKind,
     in_words,
 };
 
@@ -47,7 +47,7 @@ pub(crate) fn describe_result(past: &Past) -> String {
     let at = clock(past.ended().unwrap_or(past.last_seen()));
     let by = describe_users(past).map(|people| format!("; {people}")).unwrap_or_default();
     let mut text = format!("{}: {} {at}", past.goal(), state_label(past));
-    let is_unfinished = past.why().is_some();
+    let is_unfinished = !past.state().has_ended();
     if is_unfinished {
         text.push_str(&format!(" with {} of {} steps done{by}", ledger.cursor, ledger.plan.steps.len()));
     } else {
@@ -104,14 +104,16 @@ fn past_tense(asked: Asked) -> &'static str {
     }
 }
 
-/// Returns the state of an operation for text output: `running`, `cut off` (interrupted), `paused`, or else
-/// its result as in JSON, such as `done` or `stopped`.
 fn state_label(past: &Past) -> &'static str {
-    match (past.why(), &past.ledger().ended) {
-        (Some(Why::Running), _) => "running",
+    match (past.state(), &past.ledger().ended) {
+        (State::Running, _) => "running",
         (_, None) => "cut off",
+        (State::Done, _) => "done",
+        (State::Undone, _) => "undone",
+        (State::Refused, _) => "refused",
+        (State::Yielded, _) => "yielded",
         (_, Some(End::Stopped(stopped))) if stopped.reason == StopReason::Suspended => "paused",
-        _ => past.result(),
+        _ => "stopped",
     }
 }
 
@@ -120,7 +122,7 @@ fn state_label(past: &Past) -> &'static str {
 pub(crate) fn describe_times_and_steps(past: &Past) -> String {
     let mut text = format!("\nbegan {}", date_and_time(past.began()));
     if let Some(ended) = past.ended()
-        && past.why() != Some(Why::Running)
+        && past.state() != State::Running
     {
         text.push_str(&format!(", ended {}", date_and_time(ended)));
     }

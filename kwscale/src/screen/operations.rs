@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kwdb_scale::core::execute::StreamGap;
-use kwdb_scale::{Cluster, History, Past, PastStep, Snapshot, Why};
+use kwdb_scale::{Cluster, History, Past, PastStep, Snapshot, State};
 use serde::Serialize;
 
 use super::history::{describe_result, describe_running, describe_times_and_steps, operations_table};
@@ -123,7 +123,7 @@ impl<'a> Overview<'a> {
     /// Describes how an operation ended, followed by lines with the commands that resume or undo it.
     pub(crate) fn text(&self, past: &Past) -> String {
         let mut text = describe_result(past);
-        if past.why().is_some() {
+        if !past.state().has_ended() {
             text.push_str(&self.survey.action_lines(past, self.journal_argument(past).as_deref()));
         }
         text
@@ -174,7 +174,7 @@ pub(crate) fn print_details(ui: &Ui, overview: &Overview<'_>, past: &Past) -> Re
 /// Describes one operation: its progress or result, its steps, and the place of its journal.
 pub(crate) fn details_text(overview: &Overview<'_>, past: &Past) -> String {
     let mut text = match &overview.running {
-        Some(snapshot) if past.why() == Some(Why::Running) => describe_running(snapshot),
+        Some(snapshot) if past.state() == State::Running => describe_running(snapshot),
         _ => overview.text(past),
     };
 

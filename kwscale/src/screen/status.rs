@@ -157,7 +157,7 @@ impl Report<'_> {
 
     /// Returns `true` if an unfinished repair removes `node`, and no other node has died since.
     fn is_being_repaired(&self, node: NodeId) -> bool {
-        let Some(last) = self.0.last.as_ref().filter(|last| last.why().is_some()) else { return false };
+        let Some(last) = self.0.last.as_ref().filter(|last| !last.state().has_ended()) else { return false };
         let gone = last.ledger().plan.gone();
         let mut dead = self.0.nodes.iter().filter(|node| node.class == NodeClass::Dead);
         gone.contains(&node) && dead.all(|node| gone.contains(&node.id))
@@ -166,7 +166,7 @@ impl Report<'_> {
     /// Returns `true` if resuming the unfinished operation stops `node`, after running its hooks.
     fn is_stopped_by_resume(&self, node: &NodeId) -> bool {
         let Some(last) = &self.0.last else { return false };
-        let is_unfinished = last.why().is_some();
+        let is_unfinished = !last.state().has_ended();
         is_unfinished && last.ledger().marked.contains(node) && !last.ledger().stopped.contains(node)
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use kwdb_scale::core::execute::Cancel;
 use kwdb_scale::core::observation::Observation;
 use kwdb_scale::core::topology::ClusterId;
-use kwdb_scale::{Cluster, Damaged, End, Error, History, Obstacle, Outlook, Past, StopReason, Why};
+use kwdb_scale::{Cluster, Damaged, End, Error, History, Obstacle, Outlook, Past, State, StopReason};
 
 use super::next_steps::NextSteps;
 use super::suggested_commands::command_in;
@@ -141,7 +141,7 @@ impl<'a> Survey<'a> {
             ));
 
             // A finished operation cannot be undone, so no command is offered for it.
-            let is_unfinished = overlap.by.why().is_some();
+            let is_unfinished = !overlap.by.state().has_ended();
             cures.push(is_unfinished.then(|| command_in(self.global, Some(&path), "resume --undo")));
         }
 
@@ -217,7 +217,7 @@ impl<'a> Survey<'a> {
         let mut texts = Vec::new();
         for past in self.history.unfinished() {
             let is_reported = reported.is_some_and(|reported| reported.id() == past.id());
-            if past.why() == Some(Why::Running) || is_reported {
+            if past.state() == State::Running || is_reported {
                 continue;
             }
 

@@ -68,8 +68,7 @@ pub(crate) async fn service() {
         cluster.start(plan).await.unwrap().wait().await.unwrap();
     }
 
-    let answer =
-        cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE).require_proof()).await.unwrap();
+    let answer = cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE)).await.unwrap();
     assert!(answer.is_yes(), "{answer}");
 }
 

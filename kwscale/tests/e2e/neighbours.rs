@@ -222,7 +222,7 @@ pub(crate) fn more_controllers_than_connections_share_a_server(_: &Case) {
         if has_lost_a_node {
             let by_operator = ClusterBuilder::simulated(&world).store(server.store(&format!("site{site}")));
             let history = by_operator.build().await.unwrap().history().await.unwrap();
-            assert_eq!(history.last().unwrap().why(), None);
+            assert!(history.last().unwrap().state().has_ended());
         }
         // It keeps its store until all have ended.
         controller

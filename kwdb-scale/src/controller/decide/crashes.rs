@@ -8,7 +8,7 @@ use kwdb_scale_core::fact::Fact;
 use super::Situation;
 use super::journals::is_repair;
 use crate::controller::{Alert, Decision};
-use crate::history::{KnownCrash, Why};
+use crate::history::{KnownCrash, State};
 
 pub(in crate::controller) fn crash_alert(known: &KnownCrash) -> Alert {
     Alert::CountCrashed { node: known.crash.node, token: token_of(known) }
@@ -89,7 +89,7 @@ impl Situation<'_> {
         match decision {
             // A repair, an undo and the guard of an interrupted run must go on.
             Decision::Resume(id) => self.history.get(id).is_some_and(|past| {
-                let is_at_rest = matches!(past.why(), Some(Why::Stopped(_) | Why::Suspended));
+                let is_at_rest = matches!(past.state(), Some(State::Stopped(_) | State::Paused));
                 let ledger = past.ledger();
                 is_at_rest && !is_repair(past) && ledger.cancel.is_none() && ledger.guarded_marks().is_empty()
             }),

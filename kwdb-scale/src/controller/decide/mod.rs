@@ -36,7 +36,7 @@ pub(super) use self::journals::is_repair;
 pub(super) use self::withdrawal::bad_hosts;
 use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
-use crate::history::{History, Why};
+use crate::history::{History, State};
 
 pub(super) struct Situation<'a> {
     /// The time to compare with journals. The memory has a time of its own.
@@ -151,7 +151,7 @@ fn most_urgent(decisions: Vec<Decision>) -> Decision {
 
 impl Situation<'_> {
     fn find_needs(&self) -> Needs {
-        let is_running = self.history.operations().any(|past| past.why() == Some(Why::Running));
+        let is_running = self.history.operations().any(|past| past.state() == State::Running);
         let on_nodes = self.decide_on_nodes();
         let operations = self.decide_on_operations();
 

@@ -9,7 +9,7 @@ use crate::controller::limits::later;
 use crate::controller::memory::deaths;
 use crate::controller::{Alert, Decision, Wait};
 use crate::history::unattended::allow_resume;
-use crate::history::{Past, Why};
+use crate::history::{Past, State};
 
 impl Situation<'_> {
     /// Returns a decision for each unfinished operation. Only the newest is resumed; the others wait for
@@ -39,11 +39,11 @@ impl Situation<'_> {
     /// holds it, it clears old data, its lost node has returned, or it is a person's and a newer one has run
     /// since.
     fn why_left_to_a_person(&self, past: &Past) -> Option<Alert> {
-        let why = past.why().filter(|why| *why != Why::Running)?;
+        let why = past.state().filter(|why| *why != State::Running)?;
 
         // A person's hold applies only once the operation has come to rest. An undo or a pause that is half
         // done needs a resume to complete it.
-        let is_at_a_halt = matches!(why, Why::Paused | Why::Suspended);
+        let is_at_a_halt = matches!(why, State::LeftMoving | State::Paused);
         if is_at_a_halt && let Some(hold) = self.hold_of(past) {
             return Some(hold);
         }
@@ -63,9 +63,9 @@ impl Situation<'_> {
     /// which grows with each resume that made no progress.
     fn resume_when_due(&self, past: &Past) -> Decision {
         let resume = Decision::Resume(past.id().to_owned());
-        match past.why() {
-            Some(Why::Running) => Decision::Wait(Wait::Running),
-            Some(why) if matches!(why, Why::Stopped(_)) || self.is_stopped_for_rows(past) => {
+        match past.state() {
+            State::Running => Decision::Wait(Wait::Running),
+            Some(why) if matches!(why, State::Stopped(_)) || self.is_stopped_for_rows(past) => {
                 let due = later(past.last_record(), self.limits.retry_delay(count_vain_attempts(past)));
                 if self.now < due { await_retry(due, self.stuck_operation()) } else { resume }
             }
@@ -135,16 +135,16 @@ impl Situation<'_> {
             cures: self.history.outlook(past, Some(self.observation)).cures,
         };
 
-        match past.why()? {
+        match past.state()? {
             // Only a person can rewrite the rows or raise the timeouts, so the alert does not wait.
-            Why::Stopped(_) | Why::Suspended if self.is_stopped_for_rows(past) => {
+            State::Stopped(_) | State::Paused if self.is_stopped_for_rows(past) => {
                 self.why_left_to_a_person(past).is_none().then(alert)
             }
-            Why::Stopped(_) if is_stuck => {
+            State::Stopped(_) if is_stuck => {
                 (self.why_left_to_a_person(past).is_none() && !self.has_way_out(past)).then(alert)
             }
             // Another attempt does not clear the alert, unless it makes progress.
-            Why::Running | Why::Interrupted if count_vain_attempts(past) > 0 => {
+            State::Running | State::Interrupted if count_vain_attempts(past) > 0 => {
                 let is_its_alert = |alert: &&Alert| matches!(alert, Alert::Stuck { operation, .. } if operation == past.id());
                 self.memory.raised.iter().find(is_its_alert).cloned()
             }

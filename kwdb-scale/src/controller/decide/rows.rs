@@ -40,7 +40,7 @@ impl Situation<'_> {
         }
 
         // An operation that has inherited the setting neither raises nor clears the alert before its end.
-        let is_open = past.why().is_some() || (holder.is_some() && self.is_balancing_on.is_none());
+        let is_open = !past.state().has_ended() || (holder.is_some() && self.is_balancing_on.is_none());
         if is_open {
             raised
         } else {

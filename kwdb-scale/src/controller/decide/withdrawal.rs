@@ -9,7 +9,7 @@ use super::journals::is_by_controller;
 use crate::controller::limits::{DAY, later};
 use crate::controller::memory::only_death;
 use crate::controller::{Alert, Decision};
-use crate::history::{History, Past, Why};
+use crate::history::{History, Past, State};
 
 const WITHDRAWALS_PER_DAY: usize = 2;
 /// The number of runs that must have failed. Failures that follow each other quickly need one more.
@@ -55,11 +55,7 @@ impl Situation<'_> {
             || self.now >= later(past.last_progress(), self.limits.alert_after);
         let has_budget = hosts_left_out(self.history, self.now).count() < WITHDRAWALS_PER_DAY;
         let has_node = !self.hosts.nodes_on(host).is_empty();
-        if !has_lasted
-            || !has_budget
-            || has_node
-            || self.damage().is_some()
-            || past.why() == Some(Why::Running)
+        if !has_lasted || !has_budget || has_node || self.damage().is_some() || past.state() == State::Running
         {
             return None;
         }

@@ -64,12 +64,6 @@ impl<'a> StopRequest<'a> {
         self
     }
 
-    /// Answers no for any condition that cannot be tested. That is the default, so this only takes back what was
-    /// [accepted](Self::accept).
-    pub fn require_proof(self) -> Self {
-        Self { accepted: BTreeSet::new(), ..self }
-    }
-
     /// Allows a yes although a stream is enabled. Its target will miss rows.
     pub fn ignore_streams(self) -> Self {
         Self { ignores_streams: true, ..self }

@@ -19,7 +19,7 @@ use super::{Draft, Gap, SOON};
 use crate::cluster::Cluster;
 use crate::cluster::compare::OnProgress;
 use crate::error::Error;
-use crate::history::{History, Why};
+use crate::history::{History, State};
 
 const WATCHDOGS: &str =
     "a watchdog such as cron or monit is not seen, and would make the wiped machine join again";
@@ -159,7 +159,7 @@ impl Cluster {
 
     /// Only its journal shows which hosts an operation still needs.
     async fn object_to_unseen_operation(&self, history: &History) -> Option<Finding> {
-        if history.operations().any(|past| past.why() == Some(Why::Running)) {
+        if history.operations().any(|past| past.state() == State::Running) {
             return None;
         }
 

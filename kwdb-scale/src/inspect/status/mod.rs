@@ -67,8 +67,7 @@ pub struct Status {
     /// The progress of the operation that runs on this machine, or on any machine of the shared store.
     pub running: Option<Snapshot>,
     /// The newest operation if it is unfinished, and otherwise the one that ended last. It is
-    /// [`Why::Running`](crate::Why::Running)
-    /// only if another machine that shares only the lock runs it.
+    /// [running](crate::State::Running) only if another machine that shares only the lock runs it.
     pub last: Option<Past>,
     /// The operations that have not ended, newest first.
     pub unfinished: Vec<Past>,

@@ -3,7 +3,7 @@
 use super::{Status, Unwatched};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{History, Past, Why};
+use crate::history::{History, Past, State};
 use crate::progress::NOT_SHARED;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::SavedSetting;
@@ -32,7 +32,7 @@ impl Cluster {
         // An operation that holds the lock, but shows no progress here, runs on another machine.
         let elsewhere = match running {
             Some(_) => None,
-            None => history.operations().find(|past| past.why() == Some(Why::Running)),
+            None => history.operations().find(|past| past.state() == State::Running),
         };
         if elsewhere.is_some() && self.store().is_none() {
             status.unknown.push(format!("progress within the current step: {NOT_SHARED}"));
@@ -45,7 +45,7 @@ impl Cluster {
 
         status.findings.extend(history.balancing_holder(observation).map(held_balancing_finding));
         let resting =
-            history.newest_unfinished().ok().flatten().filter(|past| past.why() != Some(Why::Running));
+            history.newest_unfinished().ok().flatten().filter(|past| past.state() != State::Running);
         status.findings.extend(resting.and_then(|past| uncompared_rows_finding(past, observation)));
 
         if is_history_known {
@@ -57,7 +57,7 @@ impl Cluster {
         status.last_progress = match &running {
             Some(running) => running.last_progress,
             None => {
-                let last_if_unfinished = status.last.as_ref().filter(|past| past.why().is_some());
+                let last_if_unfinished = status.last.as_ref().filter(|past| !past.state().has_ended());
                 last_if_unfinished.map(Past::last_progress)
             }
         };
@@ -109,8 +109,8 @@ fn held_balancing_finding(holder: &Past) -> Finding {
         message.push_str(&format!("; {}", short.text));
     }
 
-    let cure = match holder.why() {
-        Some(Why::Running) => "that operation switches it on once they are",
+    let cure = match holder.state() {
+        State::Running => "that operation switches it on once they are",
         _ => "kwscale rewrite-rows compares them, cures short replicas, and then switches it on",
     };
     Finding::new("ts-rebalance-off", Severity::Warn, message).cure(cure)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use kwdb_scale::core::execute::{Act, Progress, StopReason};
-use kwdb_scale::{Change, Cluster, Cure, Event, Why};
+use kwdb_scale::{Change, Cluster, Cure, Event, State};
 
 use super::{five_members_and_empty_n6, plan, service_runtime, start_removing_n5, wait_until_n6_listens};
 
@@ -23,7 +23,7 @@ async fn stopped_operation_is_listed_as_paused_in_the_middle_of_a_step() {
     let stopped = start_removing_n5(&cluster).await.stop().await.unwrap_err();
 
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    assert_eq!(paused.why(), Why::Paused);
+    assert_eq!(paused.state(), State::LeftMoving);
     assert_eq!(paused.past().id(), stopped.id());
 
     let past = paused.past();

@@ -7,7 +7,7 @@ use kwdb_scale::core::execute::{End, StopReason};
 use kwdb_scale::core::ports::PortErrorKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Why};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, State};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, Which};
 
 use super::{
@@ -27,7 +27,7 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
         let stopped = operation.wait().await.unwrap_err();
         assert!(stopped.to_string().contains("its journal is intact"), "{stopped}");
         let [interrupted] = cluster.unfinished().await.unwrap().try_into().unwrap();
-        assert_eq!(interrupted.why(), Why::Interrupted);
+        assert_eq!(interrupted.state(), State::Interrupted);
 
         let undone = interrupted.undo().await.unwrap().wait().await.unwrap();
         let report = undone.to_string();

@@ -3,7 +3,7 @@
 use kwdb_scale::controller::Alert;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, World};
-use kwdb_scale::{Cluster, ErrorReason, Why};
+use kwdb_scale::{Cluster, ErrorReason, State};
 
 use super::{MINUTE, Part, Scene, UNTIL_LOST};
 
@@ -76,7 +76,7 @@ async fn exit_interrupts_an_operation_that_began_before_set_cluster() {
         handle.set_cluster(newer).await.unwrap();
     };
     scene.controller.run_until(exit).await;
-    assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
+    assert_eq!(scene.cluster.unfinished().await.unwrap()[0].state(), State::Interrupted);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 
 use kwdb_scale::controller::{Alert, Decision};
 use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, ClusterBuilder, Why};
+use kwdb_scale::{Change, ClusterBuilder, State};
 
 use super::{HOUR, MINUTE, Part, Scene, controller_of, limits};
 
@@ -65,7 +65,7 @@ async fn removal_that_a_person_has_paused_is_not_restarted_after_a_repair_undoes
     scene.world.kill("n2");
     assert!(matches!(scene.run_for(3 * HOUR).await, Decision::CallPerson(Alert::Held { .. })));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n5 n6");
-    assert_eq!(scene.cluster.history().await.unwrap().get(&operation.id()).unwrap().result(), "undone");
+    assert_eq!(scene.cluster.history().await.unwrap().get(&operation.id()).unwrap().state(), State::Undone);
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn next_controller_resumes_an_operation_that_an_exit_has_interrupted() {
         }
     };
     tokio::spawn(scene.controller.run_until(has_begun)).await.unwrap();
-    assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
+    assert_eq!(scene.cluster.unfinished().await.unwrap()[0].state(), State::Interrupted);
 
     // The next controller has a new handle, as after a restart of the service.
     let builder =

@@ -2,7 +2,7 @@
 
 use kwdb_scale::core::policy::{RECOVERY_RATE, TS_REBALANCE};
 use kwdb_scale::sim::MemStore;
-use kwdb_scale::{Start, Why};
+use kwdb_scale::{Start, State};
 
 use super::*;
 
@@ -257,7 +257,7 @@ async fn undo_of_a_repair_leaves_balancing_off() {
     crash_once_a_node_has_joined(&plant.world, &plant.cluster, plan.into()).await;
 
     let unfinished = plant.cluster.unfinished().await.unwrap().remove(0);
-    assert_eq!(unfinished.why(), Why::Interrupted);
+    assert_eq!(unfinished.state(), State::Interrupted);
     let undo = unfinished.undo().await.unwrap();
     let proof = undo.wait().await.unwrap();
 

@@ -3,7 +3,7 @@
 use kwdb_scale::core::journal::{Act, Record};
 use kwdb_scale::core::policy::TS_REBALANCE;
 use kwdb_scale::core::topology::RangeId;
-use kwdb_scale::{ResumeOptions, Why};
+use kwdb_scale::{ResumeOptions, State};
 
 use super::copies::plant_with_usual_ids;
 use super::held_balancing::{has_warning, is_off, stored_balancing};
@@ -204,7 +204,7 @@ async fn accepted_risk_ends_a_hold_and_lets_none_begin() {
     let holds = plant.count_holds().await;
 
     let unfinished = plant.cluster.unfinished().await.unwrap().remove(0);
-    assert_eq!(unfinished.why(), Why::Stopped(StopReason::ShortReplica));
+    assert_eq!(unfinished.state(), State::Stopped(StopReason::ShortReplica));
     let resumed = unfinished.resume_with(ResumeOptions::default().accept("replica-rows")).await.unwrap();
     until(&resumed, |_| plant.is_marked(LEAVING)).await;
     plant.crash("n3");

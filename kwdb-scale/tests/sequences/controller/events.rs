@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kwdb_scale::controller::Alert;
 use kwdb_scale::sim::Link;
-use kwdb_scale::{Hook, NodeId, Why};
+use kwdb_scale::{Hook, NodeId, State};
 
 use super::{HOUR, MINUTE, Run};
 use crate::action::{Cut, Fault, Host, Moment, Operator};
@@ -354,8 +354,8 @@ impl Run<'_> {
         let pausing = async {
             let history = person.journalled().await.ok()?;
             let past = *history.unfinished().first()?;
-            match past.why() {
-                Some(Why::Running) => person.suspend_running(past).await.ok(),
+            match past.state() {
+                State::Running => person.suspend_running(past).await.ok(),
                 _ => person.suspend(past).await.ok()?.wait().await.ok().map(drop),
             }
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kwdb_scale::core::execute::{self, Cancel, JournalRecord, Ports, Record, Stopped};
 use kwdb_scale::core::ports::{Journals as _, OperationLock as _};
 use kwdb_scale::sim::{MemJournals, MemLock, SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, End, NodeId, StopReason, Why};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, End, NodeId, State, StopReason};
 use serde_json::Value;
 
 use crate::open::JournalPlace;
@@ -141,7 +141,7 @@ async fn assert_library_offers(cluster: &Cluster, expected: &str, case: &str) {
 
     let unfinished = cluster.unfinished().await.unwrap();
     let listed = unfinished.iter().find(|it| it.past().id() == OUR_JOURNAL).map(|it| letters(it.cures()));
-    let is_unfinished = past.why().is_some();
+    let is_unfinished = !past.state().has_ended();
     assert_eq!(listed.as_deref(), is_unfinished.then_some(expected), "{case}");
 }
 
@@ -200,11 +200,11 @@ async fn operation_counts_as_running_while_another_process_holds_its_lock() {
     let cluster = cluster_with_journals(&world, vec![records], lock.clone()).await;
 
     // The journal records no end, so only the lock tells a running operation from an interrupted one.
-    let why_not_finished = async || cluster.history().await.unwrap().get(OUR_JOURNAL).unwrap().why();
+    let why_not_finished = async || cluster.history().await.unwrap().get(OUR_JOURNAL).unwrap().state();
 
     // The lock's label names the plan, which ties its holder to that journal.
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
-    assert_eq!(why_not_finished().await, Some(Why::Running));
+    assert_eq!(why_not_finished().await, State::Running);
     assert!(cluster.unfinished().await.unwrap().is_empty(), "it runs, so it needs no resume");
 
     // `first` is the cure that must precede another change: to wait for the running one.
@@ -212,5 +212,5 @@ async fn operation_counts_as_running_while_another_process_holds_its_lock() {
     assert!(matches!(before_another_change, Some(Cure::Wait(_))));
 
     drop(held);
-    assert_eq!(why_not_finished().await, Some(Why::Interrupted));
+    assert_eq!(why_not_finished().await, State::Interrupted);
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kwdb_scale::{ClusterBuilder, NodeId, Why};
+use kwdb_scale::{ClusterBuilder, NodeId, State};
 use kwdb_scale_core::policy::REBALANCE_THRESHOLD;
 use kwdb_scale_core::ports::Journals as _;
 
@@ -45,7 +45,7 @@ async fn resume_the_pause(server: &Postgres) {
 
     let cluster = ClusterBuilder::simulated(&world).store(store).build().await.unwrap();
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    assert_eq!(paused.why(), Why::Suspended);
+    assert_eq!(paused.state(), State::Paused);
     paused.resume().await.unwrap().wait().await.unwrap();
 
     assert!(!cluster.observe().await.unwrap().members().contains(&NodeId(5)));

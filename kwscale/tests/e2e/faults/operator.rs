@@ -135,7 +135,7 @@ async fn start_next_cure(cluster: &Cluster, lab_dir: &Path, spare: &str) -> Resu
     }
 
     if let Some(unfinished) = unfinished {
-        println!("{:?}: {:?}", unfinished.why(), unfinished.cures());
+        println!("{:?}: {:?}", unfinished.state(), unfinished.cures());
         return match unfinished.cures().iter().find(|cure| matches!(cure, Cure::Resume(_) | Cure::Undo(_))) {
             Some(Cure::Resume(_)) => unfinished.resume().await.map(Some),
             Some(_) => unfinished.undo().await.map(Some),
