@@ -139,6 +139,10 @@ impl Clock for SimClock {
     /// The call may be to a port of the user's that does real I/O. A jump of the clock would always time that
     /// out, so it gets one real second for each virtual one that is left.
     async fn await_deadline(&self, deadline: Timestamp) {
+        if self.world().is_in_real_time() {
+            return self.sleep_until(deadline).await;
+        }
+
         // A silent call is a simulated one that will never answer, so it needs no real time. It advances the
         // virtual time itself, and wakes this task at each step.
         let mut real_wait = pin!(self.wait_in_real_time(deadline));
