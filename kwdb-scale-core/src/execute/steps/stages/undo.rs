@@ -475,7 +475,11 @@ pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     report_unfinished_start(state, &mut lines);
     report_certificates(state, &mut lines);
     lines.extend(install::summary(state));
-    lines.extend(state.ledger.failed_hooks());
+    lines.extend(
+        hook::failures(&state.ledger)
+            .filter(|it| !is_joined_hook_of_departed(state, it))
+            .map(|it| it.to_string()),
+    );
     report_settings(state, &mut lines);
     report_joined_nodes(state, &mut lines);
     lines
@@ -552,8 +556,18 @@ fn report_settings(state: &State, lines: &mut Vec<String>) {
     }
 }
 
+/// Its work would put a node into service that a newer operation has removed.
+fn is_joined_hook_of_departed(state: &State, failure: &Warning) -> bool {
+    failure.hook == Some(Hook::Joined) && failure.node.is_some_and(|node| state.roster.is_marked(node))
+}
+
 fn report_joined_nodes(state: &State, lines: &mut Vec<String>) {
     for (host, node) in &state.ledger.joined {
+        if state.roster.is_marked(*node) {
+            lines.push(format!("{node} on host {host} has joined, and was decommissioned since"));
+            continue;
+        }
+
         lines.push(format!("{node} on host {host} has joined and stays a member"));
         let mut pending = state.ledger.plan.steps.iter().skip(state.ledger.cursor);
         if pending.any(|step| matches!(step, Step::Enable { host: there } if there == host)) {
