@@ -12,11 +12,11 @@ use kwdb_scale_core::execute::Ports;
 use kwdb_scale_core::kwbase::TrySudo;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::Policy;
-use kwdb_scale_core::ports::{HostTransport, Journals, SharedStore};
+use kwdb_scale_core::ports::{HostTransport, Journals, Notes, SharedStore};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::HostName;
-use kwdb_scale_local::{FileJournals, LocalTransport};
+use kwdb_scale_local::{FileJournals, FileNotes, LocalTransport};
 use kwdb_scale_sql::Secure;
 
 use crate::access::{Access, Hosts, Supplied};
@@ -35,6 +35,7 @@ pub struct ClusterBuilder {
     directory: Option<PathBuf>,
     supplied: Supplied,
     journals: Option<Arc<dyn Journals>>,
+    notes: Option<Arc<dyn Notes>>,
     store: Option<Arc<dyn SharedStore>>,
     extras: Extras,
     #[cfg(feature = "sim")]
@@ -80,7 +81,7 @@ impl Cluster {
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
         let access = Access::simulated(world, Policy::default(), None);
         let ownership = Ownership::new(None, &[], &world.inventory());
-        Self::new(access, Arc::new(world.journals()), ownership, Extras::default())
+        Self::new(access, Arc::new(world.journals()), Arc::new(world.notes()), ownership, Extras::default())
     }
 
     /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
@@ -110,6 +111,7 @@ impl ClusterBuilder {
             directory: None,
             supplied: Supplied::default(),
             journals: None,
+            notes: None,
             store: None,
             extras: Extras::default(),
             #[cfg(feature = "sim")]
@@ -238,6 +240,14 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets the place of the notes: stored requests, open pages, and what the watch over rows has seen. By default, they
+    /// are a file beside the lock. Set this if you keep the [journals](Self::journals) in a database, and the
+    /// [directory](Self::directory) does not survive a restart.
+    pub fn notes(mut self, notes: Arc<dyn Notes>) -> Self {
+        self.notes = Some(notes);
+        self
+    }
+
     /// Keeps new journals in `directory`.
     ///
     /// This is the way out while a shared [store](Self::store) is down. Such a cluster can only remove dead
@@ -246,7 +256,7 @@ impl ClusterBuilder {
         self.journals(Arc::new(FileJournals::in_dir(directory)))
     }
 
-    /// Shares the journals, the lock, the progress and pause requests with other machines. Takes the place of
+    /// Shares the journals, the lock, the progress and the notes with other machines. Takes the place of
     /// `[store]` in the configuration.
     ///
     /// ```no_run
@@ -341,10 +351,11 @@ impl ClusterBuilder {
                 }
 
                 let journals = self.choose_journals(Arc::new(world.journals()));
+                let notes = self.notes.unwrap_or_else(|| Arc::new(world.notes()));
                 spec::check_policy(&self.spec.policy)?;
                 let access = Access::simulated(&world, self.spec.policy, self.supplied.issuer);
                 let ownership = Ownership::new(None, &[], &world.inventory());
-                return Ok(Cluster::new(access, journals, ownership, self.extras));
+                return Ok(Cluster::new(access, journals, notes, ownership, self.extras));
             }
 
             let resolved = self.resolve()?;
@@ -354,6 +365,7 @@ impl ClusterBuilder {
             }
 
             let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
+            let notes = self.notes.unwrap_or_else(|| Arc::new(FileNotes::in_dir(resolved.journal.clone())));
             let ownership = Ownership::new(resolved.id.clone(), &resolved.seeds, &resolved.inventory());
             ownership.read_folder(&resolved.journal).await;
             ownership.read_for_seeds(&*journals).await;
@@ -367,7 +379,7 @@ impl ClusterBuilder {
                     .get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
             }
             let access = Access::build(resolved, self.supplied, fallback_seeds).await?;
-            Ok(Cluster::new(access, journals, ownership, self.extras))
+            Ok(Cluster::new(access, journals, notes, ownership, self.extras))
         })
     }
 

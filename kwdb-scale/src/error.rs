@@ -80,7 +80,7 @@ pub enum Error {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ErrorReason {
-    /// The operation cannot be paused: it is a repair, it is being undone, or its process does not react.
+    /// The operation cannot be paused: it is a repair, or it is being undone. The request was not stored.
     CannotPause,
     /// An undo would revert the changes of a newer operation.
     UndoRefused,
@@ -113,6 +113,11 @@ pub enum ErrorReason {
     NoSuchOperation,
     /// The [key](crate::Plan::key) of a start belongs to the operation of another plan.
     KeyReused,
+    /// The pause or the undo is stored, but **data may still be moving,** because the cluster or the process that runs the
+    /// operation does not answer. Whoever runs it next obeys the request, so it need not be repeated.
+    Pending,
+    /// A newer operation has made this one obsolete, so it can only be undone.
+    Superseded,
 }
 
 impl Error {
@@ -125,7 +130,7 @@ impl Error {
             {
                 Next::CallPerson
             }
-            (Self::Ended(_), _) | (_, Some(ErrorReason::Closed)) => Next::Leave,
+            (Self::Ended(_), _) | (_, Some(ErrorReason::Closed | ErrorReason::Pending)) => Next::Leave,
             (_, Some(ErrorReason::Outdated)) => Next::RetryAfter(Duration::ZERO),
             _ if self.is_transient() => Next::RetryAfter(self.longest_wait().unwrap_or(USUAL_RETRY)),
             _ => Next::CallPerson,
@@ -156,12 +161,12 @@ impl Error {
     /// Returns the reason for an [`Error::Port`], if it is one that callers handle separately.
     ///
     /// ```no_run
-    /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), kwdb_scale::Error> {
+    /// # async fn example(operation: kwdb_scale::Operation) -> Result<(), kwdb_scale::Error> {
     /// use kwdb_scale::ErrorReason;
     ///
-    /// match cluster.suspend(&past).await {
+    /// match operation.pause().await {
     ///     Err(error) if error.reason() == Some(ErrorReason::CannotPause) => println!("letting it finish: {error}"),
-    ///     other => drop(other?),
+    ///     other => other?,
     /// }
     /// # Ok(()) }
     /// ```

@@ -272,6 +272,8 @@ mod review;
 
 mod operation;
 
+mod supervision;
+
 mod inspect;
 
 mod rewrite;
@@ -287,6 +289,7 @@ mod hooks;
 mod mutation;
 mod next;
 mod page;
+pub mod parts;
 mod progress;
 #[cfg(test)]
 mod property;
@@ -364,3 +367,4 @@ pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,
 };
+pub use supervision::Supervisor;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fmt, io};
 
 use kwdb_scale::ErrorReason;
-use kwdb_scale::core::ports::{PortError, PortErrorKind};
+use kwdb_scale::parts::{PortError, PortErrorKind};
 use serde_json::Value;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

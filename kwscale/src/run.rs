@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use kwdb_scale::core::secret::withhold_variable;
+use kwdb_scale::parts::withhold_variable;
 use serde_json::json;
 use tracing_appender::non_blocking::WorkerGuard;
 

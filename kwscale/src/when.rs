@@ -3,7 +3,7 @@
 use jiff::civil::{Date, Time};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::core::words::parse_duration;
+use kwdb_scale::parts::parse_duration;
 
 const ZONES: &str =
     "a zone may follow, such as Z, +08:00, or the exact name of one in brackets, such as [Asia/Shanghai]";

@@ -35,8 +35,8 @@ pub struct Crash {
 }
 
 impl Crash {
-    /// `obs` is from before the `nodes` went down.
-    pub(crate) fn of_all(obs: &Observation, nodes: &[NodeId]) -> Vec<Self> {
+    /// Describes the crashes of `nodes`, by an observation in which they are up.
+    pub fn of_all(obs: &Observation, nodes: &[NodeId]) -> Vec<Self> {
         let count_others =
             |range: &RangeRow| live_voters(obs, range).iter().filter(|voter| !nodes.contains(voter)).count();
         let mut ranges = obs.ranges.known().into_iter().flatten();

@@ -28,7 +28,7 @@ pub use aftermath::owed::{Owed, hook_node};
 pub use event::{EVENT_SCHEMA, Progress, WaitReason};
 pub use io::canceller::Canceller;
 pub use io::driver::Advance;
-pub use io::holds::{end_hold, hold_balancing, release_balancing};
+pub use io::holds::{end_hold, hold_balancing, record_findings, release_balancing};
 pub use io::launch::{Inheritance, Launch, Resumer};
 pub use io::leftovers::{Remains, clean_certificates};
 pub use io::operation::{EventStream, ExecuteError, Operation};

@@ -17,6 +17,7 @@ mod host;
 mod journal;
 mod lifecycle;
 mod lock;
+mod notes;
 mod store;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spaw
 pub use journal::{Journal, Journals};
 pub use lifecycle::{BegunWork, ClearData, NodeLifecycle, Readiness, StartNode, StartOutcome, StopNode};
 pub use lock::{LockGuard, OperationLock};
+pub use notes::Notes;
 pub use store::{SharedStore, StoreDescription};
 
 // Unit tests use this mock, and those of the packaged crate run without the feature.
@@ -55,6 +57,7 @@ pub use {
     journal::{MockJournal, MockJournals},
     lifecycle::MockNodeLifecycle,
     lock::{MockLockGuard, MockOperationLock},
+    notes::MockNotes,
     store::MockSharedStore,
 };
 

@@ -2,11 +2,11 @@
 
 use async_trait::async_trait;
 
-use super::{Journals, OperationLock, PortError};
+use super::{Journals, Notes, OperationLock, PortError};
 
-/// Holds the journals, the lock, the progress and the pause requests of one cluster for several machines.
+/// Holds the journals, the lock, the progress and the notes of one cluster for several machines.
 ///
-/// The lock fences all writes. An append to a journal or to the events must fail with `Denied` unless this
+/// The lock fences all writes but those of notes. An append to a journal or to the events must fail with `Denied` unless this
 /// handle holds the lock, and that must be checked in the transaction that writes. An append to a journal
 /// must also fail with `Config` unless the previous record exists. Repeating an identical append must
 /// succeed.
@@ -16,10 +16,10 @@ use super::{Journals, OperationLock, PortError};
 /// journal or lock for up to `stall_after`, and repeats the append.
 ///
 /// # Wrapping it
-/// Forward every method of this trait, of [`Journals`] and of [`OperationLock`], including the provided ones.
-/// Pass errors on unchanged.
+/// Forward every method of this trait, of [`Journals`], of [`Notes`] and of [`OperationLock`], including the
+/// provided ones. Pass errors on unchanged.
 #[async_trait]
-pub trait SharedStore: Journals + OperationLock {
+pub trait SharedStore: Journals + Notes + OperationLock {
     /// Appends lines of the running operation's event log, all or none. They need not be durable.
     ///
     /// The store numbers the lines in rising order, also across operations. It must keep the newest 1,000.
@@ -32,25 +32,6 @@ pub trait SharedStore: Journals + OperationLock {
     /// Returns `true` if the lock has a [holder](OperationLock::holder) that has appended events.
     async fn is_running(&self) -> Result<bool, PortError>;
 
-    /// Asks the holder of the lock to pause. The request lasts until the lock is released or taken over. Does
-    /// nothing if the lock is free.
-    async fn request_pause(&self) -> Result<(), PortError>;
-
-    /// Returns `true` if the holder of the lock has been asked to pause.
-    async fn is_pause_requested(&self) -> Result<bool, PortError>;
-
-    /// Like [`request_pause`](Self::request_pause), and keeps the name of the caller with the request. The default
-    /// drops the name.
-    async fn request_pause_by(&self, by: &str) -> Result<(), PortError> {
-        let _ = by;
-        self.request_pause().await
-    }
-
-    /// Returns the name that came with the request to pause, if there is one. The default returns `None`.
-    async fn pause_requester(&self) -> Result<Option<String>, PortError> {
-        Ok(None)
-    }
-
     /// Describes the store for a status. The default returns an empty description.
     async fn describe(&self) -> Result<StoreDescription, PortError> {
         Ok(StoreDescription::default())
@@ -60,7 +41,7 @@ pub trait SharedStore: Journals + OperationLock {
 // `automock` cannot implement the supertraits.
 #[cfg(feature = "mock")]
 mockall::mock! {
-    /// A mock of [`SharedStore`]. It keeps the provided methods of all three traits.
+    /// A mock of [`SharedStore`]. It keeps the provided methods of all its traits.
     #[derive(Debug)]
     pub SharedStore {}
 
@@ -68,6 +49,12 @@ mockall::mock! {
     impl Journals for SharedStore {
         async fn list(&self) -> Result<Vec<String>, PortError>;
         async fn open(&self, id: &str) -> Result<std::sync::Arc<dyn super::Journal>, PortError>;
+    }
+
+    #[async_trait]
+    impl Notes for SharedStore {
+        async fn note(&self, name: &str) -> Result<String, PortError>;
+        async fn replace_note(&self, name: &str, old: &str, new: &str) -> Result<bool, PortError>;
     }
 
     #[async_trait]
@@ -80,8 +67,6 @@ mockall::mock! {
         async fn append_events(&self, lines: &[String]) -> Result<(), PortError>;
         async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError>;
         async fn is_running(&self) -> Result<bool, PortError>;
-        async fn request_pause(&self) -> Result<(), PortError>;
-        async fn is_pause_requested(&self) -> Result<bool, PortError>;
     }
 }
 

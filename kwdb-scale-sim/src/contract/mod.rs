@@ -55,6 +55,6 @@ pub use facts::{FactsFixture, KillNode, fact_source};
 pub use lifecycle::{LifecycleFixture, node_lifecycle};
 pub use records::{journal, journal_reopened, journals, operation_lock};
 pub use settings::settings_control;
-pub use store::shared_store;
+pub use store::{notes, shared_store};
 pub use transport::TransportFixture;
 pub use wait::WallClock;

@@ -1,12 +1,12 @@
 //! The contract of a `SharedStore`.
 
 use kwdb_scale_core::execute::{JournalRecord, Record};
-use kwdb_scale_core::ports::{Journal, PortErrorKind, SharedStore};
+use kwdb_scale_core::ports::{Journal, Notes, PortErrorKind, SharedStore};
 
 use super::records::{journals, operation_lock, sample_record};
 use super::wait::{expect_error, expect_ok};
 
-/// Runs the suites of the lock and the journals, and checks fencing, events and pause requests.
+/// Runs the suites of the lock, the journals and the notes, and checks fencing and events.
 ///
 /// `first` and `second` are two handles on the same empty store, as two machines would have.
 ///
@@ -21,6 +21,29 @@ pub async fn shared_store(first: &dyn SharedStore, second: &dyn SharedStore) {
 
     only_the_lock_holder_appends_records(first, second).await;
     each_run_reports_its_progress(first, second).await;
+    notes(first, second).await;
+}
+
+/// Checks that a note is replaced only by a writer who knows its text.
+///
+/// `first` and `second` are two handles on the same empty notes.
+///
+/// # Panics
+/// Panics if the implementation breaks the contract.
+pub async fn notes(first: &dyn Notes, second: &dyn Notes) {
+    let read = async |name| expect_ok("reading a note", second.note(name).await);
+    let replace = async |old: &str, new: &str| {
+        expect_ok("replacing a note", first.replace_note("o'hara/1", old, new).await)
+    };
+
+    assert_eq!(read("o'hara/1").await, "", "nothing was written");
+    assert!(!replace("1", "2").await, "a missing note has no text");
+    assert!(replace("", "1").await, "a missing note is empty");
+    assert!(!replace("", "2").await && !replace("3", "2").await, "the note has another text");
+    assert_eq!([read("o'hara/1").await, read("other").await], ["1", ""]);
+
+    assert!(replace("1", "\"数据库\"").await, "the note has that text");
+    assert!(replace(&read("o'hara/1").await, "2").await, "a text is compared as it is read");
 }
 
 async fn only_the_lock_holder_appends_records(first: &dyn SharedStore, second: &dyn SharedStore) {
@@ -59,25 +82,17 @@ async fn each_run_reports_its_progress(first: &dyn SharedStore, second: &dyn Sha
     let lines = Vec::from_iter((0..1200).map(|number| format!("{{\"text\":\"'{number}' 数据库\"}}")));
     let mut last_event = 0;
     for _run in 0..2 {
-        events_and_pause_requests_belong_to_the_holder(first, second, &lines).await;
+        events_belong_to_the_holder(first, second, &lines).await;
 
         last_event = newest_events_are_read_in_order(second, &lines, last_event).await;
     }
 }
 
-async fn events_and_pause_requests_belong_to_the_holder(
-    first: &dyn SharedStore,
-    second: &dyn SharedStore,
-    lines: &[String],
-) {
+async fn events_belong_to_the_holder(first: &dyn SharedStore, second: &dyn SharedStore, lines: &[String]) {
     let is_running = async || expect_ok("asking whether an operation runs", second.is_running().await);
-    let is_pause_requested =
-        async || expect_ok("asking for a pause request", first.is_pause_requested().await);
 
-    expect_ok("asking a free lock for a pause", second.request_pause().await);
     let held = expect_ok("taking the lock", first.acquire("progress").await);
     assert!(!is_running().await, "this holder has appended no events");
-    assert!(!is_pause_requested().await, "an earlier request is not for this holder");
 
     let error = expect_error("appending events without the lock", second.append_events(lines).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
@@ -85,13 +100,6 @@ async fn events_and_pause_requests_belong_to_the_holder(
         expect_ok("appending events", first.append_events(batch).await);
     }
     assert!(is_running().await, "the holder has appended events");
-
-    expect_ok("asking for a pause", second.request_pause().await);
-    assert!(is_pause_requested().await && is_pause_requested().await, "reading a request does not remove it");
-
-    expect_ok("asking for a pause by name", second.request_pause_by("o'hara").await);
-    let requester = expect_ok("asking who has asked", first.pause_requester().await);
-    assert!(requester.is_none_or(|name| name == "o'hara"), "a store keeps the name as it is, or not at all");
 
     expect_ok("releasing the lock", held.release().await);
     assert!(!is_running().await, "the lock is free");

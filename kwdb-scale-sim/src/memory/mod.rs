@@ -38,7 +38,7 @@ mod world;
 pub use certificates::SimCertificates;
 pub use fault::{Call, Edit, Fault, Faulty, Which};
 pub use ports::{SimClock, SimControl, SimFacts, SimLifecycle, SimSettings};
-pub use record::{MemJournal, MemJournals, MemLock};
+pub use record::{MemJournal, MemJournals, MemLock, MemNotes};
 pub use store::MemStore;
 pub use transport::SimTransport;
 pub use world::{SimHost, World};

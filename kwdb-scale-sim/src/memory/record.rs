@@ -1,4 +1,4 @@
-//! A journal and a lock in memory.
+//! Journals, notes and a lock in memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::JournalRecord;
-use kwdb_scale_core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind};
+use kwdb_scale_core::ports::{Journal, Journals, LockGuard, Notes, OperationLock, PortError, PortErrorKind};
 
 /// An in-memory journal. Clones share their records, so pass a clone to a resumed operation.
 #[derive(Clone, Debug, Default)]
@@ -50,6 +50,28 @@ impl Journals for MemJournals {
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
         let mut journals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(Arc::new(journals.entry(id.to_owned()).or_default().clone()))
+    }
+}
+
+/// In-memory notes, shared between clones.
+#[derive(Clone, Debug, Default)]
+pub struct MemNotes(Arc<Mutex<BTreeMap<String, String>>>);
+
+#[async_trait]
+impl Notes for MemNotes {
+    async fn note(&self, name: &str) -> Result<String, PortError> {
+        let notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(notes.get(name).cloned().unwrap_or_default())
+    }
+
+    async fn replace_note(&self, name: &str, old: &str, new: &str) -> Result<bool, PortError> {
+        let mut notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = notes.entry(name.to_owned()).or_default();
+        if text != old {
+            return Ok(false);
+        }
+        new.clone_into(text);
+        Ok(true)
     }
 }
 

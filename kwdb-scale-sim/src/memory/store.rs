@@ -9,9 +9,10 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::JournalRecord;
 use kwdb_scale_core::ports::{
-    Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, SharedStore,
+    Journal, Journals, LockGuard, Notes, OperationLock, PortError, PortErrorKind, SharedStore,
 };
 
+use super::record::MemNotes;
 use super::world::World;
 
 const LEASE: Duration = Duration::from_secs(20);
@@ -56,6 +57,7 @@ struct Data {
     claims: BTreeMap<Machine, (u64, String)>,
     journals: BTreeMap<String, Vec<JournalRecord>>,
     events: VecDeque<(u64, String)>,
+    notes: MemNotes,
 }
 
 #[derive(Debug)]
@@ -67,8 +69,6 @@ struct Holder {
     /// The time of the last renewal, if the guard is gone and could not release the lock.
     abandoned_at: Option<Timestamp>,
     has_events: bool,
-    is_asked_to_pause: bool,
-    pause_requester: Option<String>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -144,8 +144,6 @@ impl MemStore {
             extended_until: now,
             abandoned_at: None,
             has_events: false,
-            is_asked_to_pause: false,
-            pause_requester: None,
         });
         Ok(Box::new(Guard { store: self.clone(), token, since: now }))
     }
@@ -387,26 +385,17 @@ impl SharedStore for MemStore {
         let now = self.world.now();
         Ok(self.reachable_data()?.live_holder(now).is_some_and(|holder| holder.has_events))
     }
+}
 
-    async fn request_pause(&self) -> Result<(), PortError> {
-        if let Some(holder) = &mut self.reachable_data()?.holder {
-            holder.is_asked_to_pause = true;
-        }
-        Ok(())
+#[async_trait]
+impl Notes for MemStore {
+    async fn note(&self, name: &str) -> Result<String, PortError> {
+        let notes = self.reachable_data()?.notes.clone();
+        notes.note(name).await
     }
 
-    async fn request_pause_by(&self, by: &str) -> Result<(), PortError> {
-        if let Some(holder) = &mut self.reachable_data()?.holder {
-            holder.pause_requester = Some(by.to_owned());
-        }
-        self.request_pause().await
-    }
-
-    async fn pause_requester(&self) -> Result<Option<String>, PortError> {
-        Ok(self.reachable_data()?.holder.as_ref().and_then(|holder| holder.pause_requester.clone()))
-    }
-
-    async fn is_pause_requested(&self) -> Result<bool, PortError> {
-        Ok(self.reachable_data()?.holder.as_ref().is_some_and(|holder| holder.is_asked_to_pause))
+    async fn replace_note(&self, name: &str, old: &str, new: &str) -> Result<bool, PortError> {
+        let notes = self.reachable_data()?.notes.clone();
+        notes.replace_note(name, old, new).await
     }
 }

@@ -16,7 +16,7 @@ use kwdb_scale_core::topology::{Address, HostName, Locality, NodeId, StartMode};
 
 use super::certificates::{Installed, SimCertificates};
 use super::ports::{SimClock, SimControl, SimFacts, SimLifecycle, SimSettings};
-use super::record::{MemJournal, MemJournals, MemLock};
+use super::record::{MemJournal, MemJournals, MemLock, MemNotes};
 use super::transport::SimTransport;
 use crate::cli::{Certs, ClientEnv};
 use crate::model::{Cluster, Config, Link, NodeStart, Phase, Security, Shared};
@@ -166,6 +166,7 @@ struct Inner {
     files: Mutex<BTreeMap<(HostName, String), Vec<u8>>>,
     certificates: Mutex<BTreeMap<HostName, Installed>>,
     journals: MemJournals,
+    notes: MemNotes,
     lock: MemLock,
     is_in_real_time: AtomicBool,
     event_log: OnceLock<Arc<dyn Any + Send + Sync>>,
@@ -201,6 +202,7 @@ impl World {
                 files: Mutex::new(BTreeMap::new()),
                 certificates: Mutex::new(BTreeMap::new()),
                 journals: MemJournals::default(),
+                notes: MemNotes::default(),
                 lock: MemLock::default(),
                 is_in_real_time: AtomicBool::new(false),
                 event_log: OnceLock::new(),
@@ -391,6 +393,11 @@ impl World {
             drop(script);
             (scripted.act)(&mut self.cluster());
         }
+    }
+
+    /// Returns the notes that lie beside its journals.
+    pub fn notes(&self) -> MemNotes {
+        self.inner.notes.clone()
     }
 
     /// Returns the journals of the operations on this world.

@@ -262,6 +262,10 @@ impl Database {
             );
             return Err(self.error(PortErrorKind::Config, text));
         }
+
+        if self.query_value(connection, "SELECT to_regclass('kwscale_notes')").await?.is_empty() {
+            self.query_value(connection, include_str!("notes.sql")).await?;
+        }
         Ok(())
     }
 

@@ -7,6 +7,7 @@ mod journals;
 mod lease;
 mod login;
 mod mutex;
+mod notes;
 mod pool;
 mod progress;
 

@@ -1,4 +1,4 @@
-//! The event log, pause requests, and the description for a status.
+//! The event log, and the description for a status.
 
 use async_trait::async_trait;
 use kwdb_scale_core::ports::{PortError, SharedStore, StoreDescription};
@@ -20,15 +20,6 @@ const EVENTS: &str =
 const IS_RUNNING: &str = "
     SELECT FROM kwscale_lock
     WHERE name = $1 AND token IS NOT NULL AND has_events AND renewed_until > clock_timestamp()";
-const REQUEST_PAUSE: &str = "UPDATE kwscale_lock SET pause_requested = true WHERE name = $1";
-const REQUEST_PAUSE_BY: &str =
-    "UPDATE kwscale_lock SET pause_requested = true, pause_requester = $2 WHERE name = $1";
-const ADD_REQUESTER: &str = "ALTER TABLE kwscale_lock ADD COLUMN IF NOT EXISTS pause_requester text";
-const PAUSE_REQUESTER: &str = "
-    SELECT requester FROM kwscale_lock l, jsonb_extract_path_text(to_jsonb(l), 'pause_requester') requester
-    WHERE name = $1 AND token IS NOT NULL AND pause_requested AND requester IS NOT NULL";
-const IS_PAUSE_REQUESTED: &str =
-    "SELECT FROM kwscale_lock WHERE name = $1 AND token IS NOT NULL AND pause_requested";
 /// The schema of the lock depends on the role's `search_path`.
 const LOCATION: &str = "
     SELECT format('database %I, schema %s', current_database(), relnamespace::regnamespace)
@@ -60,33 +51,6 @@ impl SharedStore for PostgresStore {
 
     async fn is_running(&self) -> Result<bool, PortError> {
         Ok(!self.db().query_or_fail_fast(IS_RUNNING, &[self.name_parameter()]).await?.is_empty())
-    }
-
-    async fn request_pause(&self) -> Result<(), PortError> {
-        self.db().query_or_fail_fast(REQUEST_PAUSE, &[self.name_parameter()]).await.map(drop)
-    }
-
-    async fn request_pause_by(&self, by: &str) -> Result<(), PortError> {
-        let parameters = [self.name_parameter(), (&by, Type::TEXT)];
-        let request = async || self.db().query_or_fail_fast(REQUEST_PAUSE_BY, &parameters).await.map(drop);
-        match request().await {
-            Err(error) if !error.kind().is_transient() => {}
-            result => return result,
-        }
-
-        // The tables of an earlier release lack the column, and only their owner may add it. The pause matters more.
-        if self.db().query_or_fail_fast(ADD_REQUESTER, &[]).await.is_ok() && request().await.is_ok() {
-            return Ok(());
-        }
-        self.request_pause().await
-    }
-
-    async fn pause_requester(&self) -> Result<Option<String>, PortError> {
-        Ok(self.query_strings(PAUSE_REQUESTER, &[self.name_parameter()]).await?.pop())
-    }
-
-    async fn is_pause_requested(&self) -> Result<bool, PortError> {
-        Ok(!self.db().query_or_fail_fast(IS_PAUSE_REQUESTED, &[self.name_parameter()]).await?.is_empty())
     }
 
     async fn describe(&self) -> Result<StoreDescription, PortError> {

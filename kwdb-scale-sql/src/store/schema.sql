@@ -15,9 +15,8 @@ CREATE TABLE IF NOT EXISTS kwscale_lock (
     -- The number of the holder's last renewal. A renewal that arrives late must not change extended_until.
     renewal bigint NOT NULL DEFAULT 0,
     has_events boolean NOT NULL DEFAULT false,
-    pause_requested boolean NOT NULL DEFAULT false,
-    -- A table without this column gets it at the first request that has a name.
-    pause_requester text
+    -- Only earlier releases use this column. They may share these tables.
+    pause_requested boolean NOT NULL DEFAULT false
 );
 
 CREATE TABLE IF NOT EXISTS kwscale_operations (

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::execute::{JournalRecord, Record};
 use kwdb_scale_core::jiff::Timestamp;
-use kwdb_scale_core::ports::{Journals, LockGuard, OperationLock, PortErrorKind, SharedStore};
+use kwdb_scale_core::ports::{Journals, LockGuard, Notes as _, OperationLock, PortErrorKind, SharedStore};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_sim::contract;
 use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
@@ -38,21 +38,16 @@ async fn wait_until(holds: impl Fn() -> bool) {
 
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
-async fn tables_of_an_earlier_release_learn_who_asks_for_a_pause() {
+async fn tables_of_an_earlier_release_get_the_table_of_notes() {
     let Some(server) = Postgres::start() else { return };
-    let (holder, other) = (server.store("north"), server.store("north"));
-    let _held = holder.acquire("scale-in").await.unwrap();
-    server.sql("ALTER TABLE kwscale_lock DROP COLUMN pause_requester");
+    server.store("north").list().await.unwrap();
+    server.sql("DROP TABLE kwscale_notes");
 
-    // A role that does not own the table still gets its pause.
-    server.sql("ALTER TABLE kwscale_lock OWNER TO postgres; GRANT SELECT, UPDATE ON kwscale_lock TO kwscale");
-    other.request_pause_by("ada").await.unwrap();
-    assert!(holder.is_pause_requested().await.unwrap());
-    assert_eq!(holder.pause_requester().await.unwrap(), None);
+    let store = server.store("north");
+    assert!(store.replace_note("requests", "", "1").await.unwrap());
 
-    server.sql("ALTER TABLE kwscale_lock OWNER TO kwscale");
-    other.request_pause_by("ada").await.unwrap();
-    assert_eq!(holder.pause_requester().await.unwrap().as_deref(), Some("ada"));
+    assert_eq!(store.note("requests").await.unwrap(), "1");
+    assert_eq!(server.store("south").note("requests").await.unwrap(), "");
 }
 
 /// The contract suite holds the tests that every shared store must pass. It writes journals and events.

@@ -1,7 +1,9 @@
 //! Keeps a closed handle from running operations.
 
+use std::sync::Arc;
+
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
-use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use tokio::sync::{OwnedRwLockReadGuard, RwLock, RwLockReadGuard, watch};
 
 use crate::error::{Error, ErrorReason};
 
@@ -10,7 +12,7 @@ use crate::error::{Error, ErrorReason};
 pub(crate) struct Admission {
     is_closed: watch::Sender<bool>,
     /// Shared by the calls that are about to run an operation.
-    passing: RwLock<()>,
+    passing: Arc<RwLock<()>>,
 }
 
 impl Admission {
@@ -23,6 +25,11 @@ impl Admission {
 
         let error = PortError::new(PortErrorKind::Denied, "this handle was closed; build a new one");
         Err(Error::because(ErrorReason::Closed, "no operation can run", error))
+    }
+
+    /// Makes `close` wait until the guard is dropped, unless it is waiting already.
+    pub(crate) fn delay_close(&self) -> Option<OwnedRwLockReadGuard<()>> {
+        self.passing.clone().try_read_owned().ok()
     }
 
     /// Closes the handle, and waits for the calls that have already entered.

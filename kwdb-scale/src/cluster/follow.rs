@@ -74,9 +74,8 @@ impl Cluster {
         }
 
         let events = self.follow_locally()?;
-        if events.is_none() && self.runs_out_of_sight().await {
-            let error = PortError::new(PortErrorKind::Unsupported, NOT_SHARED);
-            return Err(Error::port("the operation cannot be followed", error));
+        if events.is_none() {
+            self.must_reach_run("the operation cannot be followed").await?;
         }
         Ok(events)
     }
@@ -86,6 +85,13 @@ impl Cluster {
             Some(reader) => reader.follow().map_err(|e| self.event_log_error(&e)),
             None => Ok(self.running_in_memory().map(|run| run.subscribe_from_now())),
         }
+    }
+
+    pub(crate) async fn must_reach_run(&self, failure: &str) -> Result<(), Error> {
+        if self.store().is_none() && self.runs_out_of_sight().await {
+            return Err(Error::port(failure, PortError::new(PortErrorKind::Unsupported, NOT_SHARED)));
+        }
+        Ok(())
     }
 
     /// Returns `true` if an operation holds a custom lock, and does not run on this machine.

@@ -219,7 +219,7 @@ impl Cluster {
         Err(Error::OtherCluster { wanted: wanted.clone(), found, description: self.0.access.name() })
     }
 
-    async fn id_briefly(&self) -> Result<ClusterId, Error> {
+    pub(crate) async fn id_briefly(&self) -> Result<ClusterId, Error> {
         let late =
             Error::unreadable(PortErrorKind::Deadline, "the cluster cannot be read: no node answers in time");
         unless_silent(OPTIONAL_READ_DEADLINE, tokio::time::sleep, self.id()).await.unwrap_or(Err(late))

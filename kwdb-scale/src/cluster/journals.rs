@@ -69,7 +69,7 @@ impl Cluster {
             let history = History::read_recent(&*self.0.journals, RECENT_OPERATIONS, &self.0.finished)
                 .await
                 .map_err(journals_error)?;
-            let history = self.with_last_events(history).await;
+            let history = self.with_events_and_requests(history).await;
 
             self.0.finished.keep_those_of(&history);
             Ok(history)
@@ -122,7 +122,7 @@ impl Cluster {
         }
 
         let history = History::read(journals, ids, &Finished::default()).await.map_err(journals_error)?;
-        Ok(self.with_last_events(history).await.only(cluster))
+        Ok(self.with_events_and_requests(history).await.only(cluster))
     }
 
     /// Reads one operation, and finds out whether it runs. Returns `None` if its journal is missing or empty.
@@ -130,7 +130,7 @@ impl Cluster {
         Box::pin(async move {
             let known = Finished::default();
             let history = History::read(&*self.0.journals, vec![id.to_owned()], &known).await;
-            let history = self.with_last_events(history.map_err(journals_error)?).await;
+            let history = self.with_events_and_requests(history.map_err(journals_error)?).await;
             if let Some(journal) = history.damaged().next() {
                 return Err(damage_error(journal));
             }
@@ -153,18 +153,20 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Reads all journals, and caches the finished operations, for a caller that needs them again and again.
-    pub(crate) async fn read_cached_history(&self) -> Result<History, Error> {
-        let history = self.read_history(&self.0.finished).await?;
-        self.0.finished.keep_those_of(&history);
-        Ok(history)
+    /// Reads what a controller needs of all journals. It reads an old one only once.
+    pub(crate) async fn read_lasting_history(&self) -> Result<History, Error> {
+        let lasting = &self.0.lasting;
+        let ids = lasting.ids_to_read(self.0.journals.list().await.map_err(journals_error)?);
+        let history =
+            History::read(&*self.0.journals, ids, &lasting.finished).await.map_err(journals_error)?;
+        Ok(lasting.thin_out(self.with_events_and_requests(history).await))
     }
 
     pub(crate) fn read_history<'a>(&'a self, known: &'a Finished) -> BoxFuture<'a, Result<History, Error>> {
         Box::pin(async move {
             let ids = self.0.journals.list().await.map_err(journals_error)?;
             let history = History::read(&*self.0.journals, ids, known).await.map_err(journals_error)?;
-            Ok(self.with_last_events(history).await)
+            Ok(self.with_events_and_requests(history).await)
         })
     }
 
@@ -178,7 +180,7 @@ impl Cluster {
     /// Fails if any journal has changed since `revision`. If the caller holds the lock, none can change
     /// afterwards.
     pub(crate) async fn must_have_revision(&self, revision: &Revision) -> Result<(), Error> {
-        if self.read_cached_history().await?.revision() == *revision {
+        if self.read_lasting_history().await?.revision() == *revision {
             return Ok(());
         }
 
@@ -187,18 +189,19 @@ impl Cluster {
     }
 
     /// Updates the times in `history` from the local and the shared event log, which show better than a
-    /// journal when an operation was interrupted. Logs that cannot be read are ignored.
-    async fn with_last_events(&self, history: History) -> History {
+    /// journal when an operation was interrupted. Logs that cannot be read are ignored. Adds the stored requests.
+    async fn with_events_and_requests(&self, history: History) -> History {
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
         let last = last.or_else(|| self.simulated_log()?.last_seen());
         let history = history.with_last_event(last);
 
-        match self.store() {
+        let history = match self.store() {
             Some(store) if !history.unfinished().is_empty() => {
                 history.with_last_event(remote::Reader::new(store).last_seen().await)
             }
             _ => history,
-        }
+        };
+        self.with_requests(history).await
     }
 
     pub(crate) async fn operations_blocking_repair(&self, observation: &Observation) -> Vec<Past> {

@@ -6,6 +6,7 @@ mod doubted_ranges;
 mod follow;
 pub(crate) mod identity;
 pub(crate) mod journals;
+mod notes;
 mod running;
 
 use std::collections::BTreeSet;
@@ -26,7 +27,7 @@ use kwdb_scale_core::observe::{Awaited, ObserveError, ObserveOptions, Observer, 
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::distance::unless_silent;
-use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
+use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, Notes, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Goal, Inventory, Options, Request};
 use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass};
 
@@ -34,9 +35,9 @@ use crate::access::{Access, expected, no_journal};
 use crate::cluster::admission::Admission;
 use crate::cluster::doubted_ranges::DoubtedRanges;
 use crate::error::Error;
-use crate::history::Finished;
 use crate::history::ownership::Ownership;
 use crate::history::store::Store;
+use crate::history::{Finished, Lasting};
 use crate::hooks::Runner;
 use crate::progress::{LastStarted, SimulatedLog};
 use crate::text;
@@ -65,7 +66,7 @@ pub(crate) struct Extras {
 /// | add, remove or replace nodes | [`plan`](Self::plan) a [`Change`](crate::Change), then [`start`](Self::start) the plan |
 /// | see the warnings and the cost of a change first | [`review`](Self::review) |
 /// | start a plan that has waited for its approval | [`recheck`](Self::recheck), then `start` with a [key](crate::Plan::key) |
-/// | resume after a restart or a failure | [`supervise`](Self::supervise), or [`unfinished`](Self::unfinished) in a loop of your own |
+/// | resume after a restart or a failure | [`supervise`](Self::supervise), or a [`Supervisor`](crate::Supervisor) to get the results too |
 /// | follow, pause, resume or undo an operation by its id | [`operation`](Self::operation) |
 /// | keep a node that is being decommissioned | [`Recommission`](crate::Recommission) |
 /// | exit | [`close`](Self::close) |
@@ -84,12 +85,15 @@ pub struct Cluster(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) access: Arc<Access>,
     pub(crate) journals: Arc<dyn Journals>,
+    /// The notes of this machine. A shared store has its own.
+    pub(crate) notes: Arc<dyn Notes>,
     pub(crate) ownership: Arc<Ownership>,
     pub(crate) extras: Extras,
     pub(crate) last: Arc<LastStarted>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) doubted: DoubtedRanges,
     pub(crate) finished: Finished,
+    pub(crate) lasting: Lasting,
 }
 
 impl fmt::Debug for Inner {
@@ -105,34 +109,39 @@ impl Cluster {
     pub(crate) fn new(
         access: Access,
         journals: Arc<dyn Journals>,
+        notes: Arc<dyn Notes>,
         ownership: Ownership,
         extras: Extras,
     ) -> Self {
         Self(Arc::new(Inner {
             access: Arc::new(access),
             journals,
+            notes,
             ownership: Arc::new(ownership),
             extras,
             last: Arc::default(),
             admission: Arc::default(),
             doubted: DoubtedRanges::default(),
             finished: Finished::default(),
+            lasting: Lasting::default(),
         }))
     }
 
     /// Returns a handle that has only the journals and the lock of this machine, and that closes with this one.
     pub(crate) fn without_store(&self) -> Self {
-        let Inner { access, ownership, extras, last, admission, .. } = &*self.0;
+        let Inner { access, notes, ownership, extras, last, admission, .. } = &*self.0;
         let Some(store) = &extras.store else { return self.clone() };
         Self(Arc::new(Inner {
             access: access.clone(),
             journals: store.local.clone(),
+            notes: notes.clone(),
             ownership: ownership.clone(),
             extras: Extras { store: None, ..extras.clone() },
             last: last.clone(),
             admission: admission.clone(),
             doubted: DoubtedRanges::default(),
             finished: Finished::default(),
+            lasting: Lasting::default(),
         }))
     }
 

@@ -12,9 +12,9 @@ use kwdb_scale_local::operator;
 
 use super::appraisal::Appraisal;
 use super::failure::Failure;
+use super::hosts::inspect;
 use super::machine::Route;
 use super::memory::only_death;
-use super::reader::inspect;
 use super::repair::{self, Loss, Repair};
 use super::{Alert, Controller, service};
 use crate::error::{Error, ErrorReason};

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Decision, Objection};
 use crate::error::Error;
+use crate::supervision::aftermath::DoubtedRows;
 
 /// A cause that needs a person. `Display` says what has happened and what to do.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -171,14 +172,17 @@ pub enum Alert {
         /// The token of that member's alert. Its release lets the repair begin.
         token: String,
     },
-    /// An operation has ended without proof that the time-series replicas are equal, and balancing is off. The alert
-    /// clears when that is switched on, which a rewrite or the next change does once it has the proof.
+    /// An operation or the watch has left the time-series replicas short or unproven, and balancing is off. The alert
+    /// clears when a rewrite or the next change has the proof, and switches that on.
     #[non_exhaustive]
     RowsUnproven {
         /// The goal of the operation.
         goal: String,
         /// The token for [`Desired::released`](super::Desired::released), which only clears this alert.
         token: String,
+        /// The short replicas, and the members that are missing.
+        #[serde(default)]
+        details: Vec<String>,
     },
     /// A repair has run beside enabled streams, which capture nothing until a person restarts them. The alert clears
     /// when they run again.
@@ -235,12 +239,8 @@ impl Alert {
         }
     }
 
-    /// Returns its kind and its subject, such as `no-spare:db3`. The key of a [`Page`](crate::Page) adds the cluster.
-    ///
-    /// It stays the same from [`Report::Alert`](super::Report::Alert) to
-    /// [`Report::Cleared`](super::Report::Cleared), although the details may change. No two standing alerts
-    /// of one controller share it.
-    pub fn key(&self) -> String {
+    /// Returns its kind and its subject, such as `no-spare:db3`. No two standing alerts share that.
+    pub(super) fn key(&self) -> String {
         match self.subject() {
             Some(subject) => format!("{}:{subject}", self.kind()),
             None => self.kind().to_owned(),
@@ -279,6 +279,21 @@ impl Alert {
             | Self::RowsUnproven { token, .. } => token.clone(),
             Self::Failing { action, .. } => action.as_ref()?.key(),
         })
+    }
+
+    /// Returns `true` if a controller raises it only after it has watched for a while, or has tried something.
+    pub(super) fn needs_watching(&self) -> bool {
+        !matches!(
+            self,
+            Self::Held { .. }
+                | Self::Unfinished { .. }
+                | Self::Damaged(_)
+                | Self::UnknownHost(_)
+                | Self::UnknownSpare(_)
+                | Self::UnknownMaintenance(_)
+                | Self::LateJoin { .. }
+                | Self::Failing { action: None, .. }
+        )
     }
 
     pub(super) fn has_same_cause(&self, other: &Self) -> bool {
@@ -379,11 +394,10 @@ impl fmt::Display for Alert {
                  {crashed} first, and then have your service release the token {token}",
                 name_with_host(*node, host.as_ref())
             ),
-            Self::RowsUnproven { goal, token } => write!(
+            Self::RowsUnproven { goal, token, details } => write!(
                 f,
-                "since the {goal}, a time-series replica may be short, and balancing must stay off; keep the disks of \
-                 lost machines, and run kwscale rewrite-rows; to clear only this alert, have your service release the \
-                 token {token}"
+                "{}; to clear only this alert, have your service release the token {token}",
+                DoubtedRows::describe(goal, details)
             ),
             Self::StreamsEnded { streams, token } => write!(
                 f,

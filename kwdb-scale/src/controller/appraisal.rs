@@ -5,16 +5,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
-use kwdb_scale_core::policy::TS_REBALANCE;
-use kwdb_scale_core::rows::{Query, Rows, StreamRow};
 use kwdb_scale_core::topology::NodeClass;
 
 use super::decide::{Conclusion, Situation, bad_hosts, decide, decide_in_part, is_repair};
-use super::reader::read_localities;
+use super::hosts::read_localities;
 use super::{Controller, Decision, Desired, Overview, service};
 use crate::error::Error;
 use crate::history::{History, Past, Revision};
 use crate::inspect::status::Status;
+use crate::supervision::aftermath::Aftermath;
 
 /// A conclusion, with the facts on which it rests.
 pub(super) struct Appraisal {
@@ -66,7 +65,7 @@ impl Controller {
 
         // Read the journals before the nodes. An operation that changes the cluster after this also changes
         // the journals' `revision`, which is compared before the controller acts.
-        let history = self.reader.read_history(&self.cluster).await;
+        let history = self.read_history().await;
         let observation = self.reader.read_nodes(&self.cluster, self.now()).await;
 
         // Count the time for which nodes are down, even if the journals or the desired members cannot be
@@ -104,13 +103,11 @@ impl Controller {
 
         let now = self.wall_time();
         self.memory.crashes.retain(|known| known.stands(&observation, now));
-        let is_balancing_on = self.is_held_balancing_on(&history, &observation).await;
-        let streams = self.read_ended_streams(&history, &observation).await;
+        let aftermath = Aftermath::read(&self.cluster, &history, &observation).await;
 
         let situation = Situation {
             now,
-            is_balancing_on,
-            streams: streams.as_deref(),
+            aftermath: &aftermath,
             observation: &observation,
             inventory: &inventory,
             hosts: HostMap::new(&observation, &inventory),
@@ -128,33 +125,11 @@ impl Controller {
         Ok(Appraisal { conclusion, observation, history, revision, desired, unknown })
     }
 
-    /// Reads whether a rewrite or a person has switched on the balancing that an operation has left off. A round's
-    /// observation has no settings.
-    async fn is_held_balancing_on(&self, history: &History, observation: &Observation) -> Option<bool> {
-        history.last_balancing_holder().filter(|holder| holder.state().has_ended())?;
-
-        let settings = self.cluster.ports_of(observation).settings;
-        let reading = settings.get(&observation.gateway, TS_REBALANCE);
-        let value =
-            tokio::time::timeout(self.cluster.0.access.observe_deadline(), reading).await.ok()?.ok()?;
-        Some(value.as_deref() != Some("false"))
-    }
-
-    async fn read_ended_streams(
-        &self,
-        history: &History,
-        observation: &Observation,
-    ) -> Option<Vec<StreamRow>> {
-        history.last_repair_beside_streams()?;
-
-        let facts = self.cluster.ports_of(observation).facts;
-        let reading = facts.fetch(&observation.gateway, &Query::Streams);
-        let answer =
-            tokio::time::timeout(self.cluster.0.access.observe_deadline(), reading).await.ok()?.ok()?;
-        match answer.rows {
-            Rows::Streams(streams) => Some(streams),
-            _ => None,
-        }
+    async fn read_history(&mut self) -> Result<History, Error> {
+        self.cluster.check_store().await?;
+        let history = self.cluster.with_running(self.cluster.read_lasting_history().await?).await;
+        self.reader.note_history(&history);
+        Ok(history)
     }
 
     pub(super) fn overview(&self, observation: &Observation, history: &History) -> Overview {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale_core::topology::NodeId;
 
-use super::limits::later;
+use crate::supervision::later;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Downtime {

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
+use crate::history::standing::retry_delay;
 
 const MINUTE: Duration = Duration::from_secs(60);
 pub(super) const DAY: Duration = Duration::from_hours(24);
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest delay of a retry, in intervals.
-const LONGEST_DELAY: u32 = 30;
 
 /// The times and budgets of a [`Controller`](super::Controller).
 ///
@@ -80,12 +78,6 @@ impl Limits {
 
     /// Returns the delay after a failure that has followed `earlier` others.
     pub(super) fn retry_delay(&self, earlier: usize) -> Duration {
-        let factor = 2_u32.saturating_pow(u32::try_from(earlier).unwrap_or(u32::MAX));
-        self.interval.saturating_mul(factor.min(LONGEST_DELAY))
+        retry_delay(self.interval, earlier)
     }
-}
-
-/// Adds a time that a user has chosen, which may be too long for a timestamp.
-pub(super) fn later(time: Timestamp, by: Duration) -> Timestamp {
-    time.checked_add(by).unwrap_or(Timestamp::MAX)
 }

@@ -12,11 +12,12 @@ use kwdb_scale_core::topology::{HostName, Locality, NodeClass, NodeId};
 use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use super::downtime::{Downtime, LoneOutages};
-use super::limits::later;
 use super::{Alert, Decision, Limits};
 use crate::error::Error;
 use crate::history::KnownCrash;
 use crate::operation::Stopped;
+use crate::supervision::deaths::{Death, deaths};
+use crate::supervision::later;
 
 /// The longest pause between two readings that counts as watched, in intervals.
 const MOST_INTERVALS_PER_GAP: u32 = 4;
@@ -74,36 +75,6 @@ impl StopByCount {
 /// A comparison that a member's reboot has ended names that member. The next one may well succeed.
 pub(super) fn is_of_failed_counts(warning: &Warning) -> bool {
     warning.kind == WarningKind::RowsNotCompared && warning.node.is_none()
-}
-
-/// One period for which a node is down. A single heartbeat ends it, even if no round sees the node live.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Death {
-    pub(super) node: NodeId,
-    pub(super) expired: Timestamp,
-    /// The live member that has taken its address. Its arrival begins a new period.
-    pub(super) successor: Option<NodeId>,
-}
-
-/// Returns the nodes that are down and not removed, by the gateway's liveness records.
-pub(super) fn deaths(observation: &Observation) -> Vec<Death> {
-    let death_of = |node: &Node| {
-        let expired = *node.expiration.known()?;
-        (expired <= *observation.server_time.known()?).then(|| Death {
-            node: node.id,
-            expired,
-            successor: successor_of(node, observation),
-        })
-    };
-    observation.nodes.values().filter(|node| node.class != NodeClass::Removed).filter_map(death_of).collect()
-}
-
-fn successor_of(node: &Node, observation: &Observation) -> Option<NodeId> {
-    let at_address = observation.at_address(node.address.known()?);
-    at_address
-        .iter()
-        .find(|other| other.id > node.id && other.class == NodeClass::Member)
-        .map(|other| other.id)
 }
 
 /// Returns the node that is down, if it is the only one and the others are a majority.

@@ -39,13 +39,13 @@ mod decision;
 mod downtime;
 mod failure;
 mod handle;
+mod hosts;
 mod limits;
 mod machine;
 mod memory;
 mod objection;
 mod platform;
 mod preview;
-mod reader;
 mod repair;
 mod reporter;
 mod round;
@@ -65,12 +65,16 @@ pub use objection::Objection;
 pub use platform::{Desired, Fence, Overview, Platform};
 pub use preview::Preview;
 
-use self::limits::later;
 use self::memory::Memory;
-use self::reader::Reader;
 use self::reporter::Reporter;
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::supervision::Role;
+use crate::supervision::later;
+use crate::supervision::pager::Pager;
+use crate::supervision::reader::Reader;
+use crate::supervision::results::Results;
+use crate::supervision::watch::Watch;
 
 /// Keeps one cluster at its desired members. The [module](self) has an example.
 ///
@@ -88,6 +92,9 @@ pub struct Controller {
     reader: Reader,
     memory: Memory,
     reporter: Reporter,
+    pager: Pager,
+    results: Results,
+    watch: Option<Watch>,
     handle: Handle,
 }
 
@@ -108,6 +115,9 @@ impl Controller {
         let handle = Handle::new(cluster.clone(), clock.clone());
         let reporter = Reporter::new(platform.clone(), handle.clone(), &cluster);
         Self {
+            pager: Pager::new(Role::Controller, &cluster),
+            results: Results::new(Role::Controller),
+            watch: Some(Watch::default()),
             clock,
             cluster,
             platform,
@@ -125,6 +135,11 @@ impl Controller {
         let controller = Self { fence: Some(Arc::new(fence)), ..self };
         controller.share_basis();
         controller
+    }
+
+    /// Switches the [watch over time-series rows](crate::Supervisor::watch_rows) off or on. It is on by default.
+    pub fn watch_rows(self, is_on: bool) -> Self {
+        Self { watch: is_on.then(Watch::default), ..self }
     }
 
     /// Sets the times and budgets.
@@ -204,7 +219,12 @@ impl Controller {
     /// it.
     pub async fn round(&mut self) -> Result<Decision, Error> {
         let span = tracing::info_span!("controller", cluster = self.cluster.label());
-        self.run_round().instrument(span).await
+        let round = async {
+            let decision = self.run_round().await;
+            self.page_own_alerts().await;
+            decision
+        };
+        round.instrument(span).await
     }
 
     /// Returns what a round would do now. It changes nothing and reports nothing.

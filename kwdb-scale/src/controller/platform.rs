@@ -14,7 +14,9 @@ use kwdb_scale_core::request::{OldData, Options, SHORT_REPLICAS_RISK};
 use kwdb_scale_core::topology::HostName;
 
 use super::Report;
+use crate::history::Past;
 use crate::inspect::status::NodeStatus;
+use crate::operation::{Proof, Stopped};
 use crate::page::Page;
 use crate::spec::SpecError;
 
@@ -43,6 +45,12 @@ pub trait Platform: Send + Sync {
     /// Receives each alert, and its end, in the form that a pager takes. It must not block. The default does nothing.
     fn page(&self, page: &Page) {
         let _ = page;
+    }
+
+    /// Receives the result of each run, as [`Supervisor::on_result`](crate::Supervisor::on_result) does. It must not
+    /// block. The default does nothing.
+    fn result(&self, past: &Past, result: &Result<Proof, Stopped>) {
+        let _ = (past, result);
     }
 }
 
@@ -77,6 +85,10 @@ impl<T: Platform + ?Sized> Platform for Arc<T> {
 
     fn page(&self, page: &Page) {
         T::page(self, page);
+    }
+
+    fn result(&self, past: &Past, result: &Result<Proof, Stopped>) {
+        T::result(self, past, result);
     }
 }
 

@@ -13,12 +13,12 @@ use kwdb_scale_core::topology::{HostName, NodeId};
 use super::decide::Fences;
 use super::failure::Failure;
 use super::machine::{self, Route};
-use super::memory::deaths;
 use super::service::{self, FENCE_DEADLINE};
 use super::{Alert, Desired, Fence, Objection};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::review::SharedRows;
+use crate::supervision::deaths::deaths;
 
 pub(super) struct Loss<'a> {
     pub(super) node: NodeId,

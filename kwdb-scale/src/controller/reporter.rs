@@ -1,5 +1,6 @@
 //! Tells the platform, the handle and the trace what is new.
 
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -9,18 +10,19 @@ use kwdb_scale_core::words::panic_message;
 
 use super::{Alert, Decision, Handle, Platform, Report};
 use crate::cluster::Cluster;
+use crate::history::Past;
+use crate::operation::{Proof, Stopped};
 use crate::page::Page;
 
 pub(super) struct Reporter {
     platform: Arc<dyn Platform>,
     handle: Handle,
     label: String,
-    name_in_pages: String,
 }
 
 impl Reporter {
     pub(super) fn new(platform: Arc<dyn Platform>, handle: Handle, cluster: &Cluster) -> Self {
-        Self { platform, handle, label: cluster.label().to_owned(), name_in_pages: cluster.name_in_pages() }
+        Self { platform, handle, label: cluster.label().to_owned() }
     }
 
     pub(super) fn report(&self, report: Report) {
@@ -34,25 +36,25 @@ impl Reporter {
             Report::Event(_) => {}
         }
 
-        let deliver = |report: &Report| catch_unwind(AssertUnwindSafe(|| self.deliver(report)));
-        if let Err(panic) = deliver(&report) {
-            let failure =
-                format!("the service has panicked at the report '{report}': {}", panic_message(&*panic));
-            tracing::error!(cluster, "{failure}");
-            // If this panics too, only the trace is left.
-            let _ = deliver(&Report::Failed(failure));
-        }
+        self.call_platform(&report, |platform| platform.report(&report));
     }
 
-    fn deliver(&self, report: &Report) {
-        if let Report::Alert(alert) | Report::Cleared(alert) = report {
-            let is_resolved = matches!(report, Report::Cleared(_));
-            self.platform.page(&Page {
-                is_resolved,
-                ..Page::new(&self.name_in_pages, &alert.key(), alert.to_string())
-            });
-        }
-        self.platform.report(report);
+    pub(super) fn page(&self, page: &Page) {
+        self.call_platform(page, |platform| platform.page(page));
+    }
+
+    pub(super) fn report_result(&self, past: &Past, result: &Result<Proof, Stopped>) {
+        self.call_platform(past, |platform| platform.result(past, result));
+    }
+
+    fn call_platform(&self, report: &dyn Display, call: impl FnOnce(&dyn Platform)) {
+        let Err(panic) = catch_unwind(AssertUnwindSafe(|| call(&*self.platform))) else { return };
+        let failure =
+            format!("the service has panicked at the report '{report}': {}", panic_message(&*panic));
+        tracing::error!(cluster = self.label, "{failure}");
+
+        // If this panics too, only the trace is left.
+        let _ = catch_unwind(AssertUnwindSafe(|| self.platform.report(&Report::Failed(failure))));
     }
 
     pub(super) fn report_warnings(&self, plan: &Plan) {

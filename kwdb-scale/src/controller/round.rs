@@ -10,15 +10,17 @@ use kwdb_scale_core::request::change::Change;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 
 use super::appraisal::Appraisal;
-use super::decide::crash_alert;
+use super::decide::{crash_alert, token_of};
 use super::failure::Failure;
-use super::limits::later;
-use super::memory::{StopByCount, is_of_failed_counts, only_death};
+use super::memory::{FailureStreak, StopByCount, is_of_failed_counts, only_death};
 use super::{Alert, Controller, Decision, Report, Wait};
 use crate::error::{Error, ErrorReason};
 use crate::history::KnownCrash;
 use crate::operation::Operation;
 use crate::review::SharedRows;
+use crate::supervision::later;
+use crate::supervision::pager::Cause;
+use crate::supervision::watch::IsAllowed;
 
 /// The number of decisions in one round, if they keep turning out to be outdated.
 const MOST_DECISIONS: usize = 3;
@@ -58,7 +60,13 @@ impl Controller {
     /// Reads the facts, decides, and raises or clears alerts. If a repair is due, shuts down any other
     /// operation that this controller's `Cluster` handles run.
     async fn appraise_and_alert(&mut self) -> Result<Appraisal, Error> {
-        let appraisal = self.appraise().await;
+        self.pager.begin_round(&self.cluster).await;
+        let mut appraisal = self.appraise().await;
+        let watched = self.watch_rows_of_last_answer(appraisal.as_ref().ok()).await;
+        if appraisal.is_ok() && matches!(watched, Ok(true)) {
+            appraisal = self.appraise().await;
+        }
+
         self.handle.state().last_round = Some(self.now());
         let appraisal = appraisal.inspect_err(|error| self.note_failure_to_read(error))?;
         let conclusion = &appraisal.conclusion;
@@ -69,16 +77,26 @@ impl Controller {
         // the journals or the desired members are still unreadable.
         memory.failures.retain(|failure| match &failure.action {
             Some(action) => conclusion.still_failing.contains(action),
-            None => appraisal.unknown.is_some(),
+            None => appraisal.unknown.is_some() || watched.is_err(),
         });
-        self.reporter.update_alerts(&mut memory.raised, conclusion.alerts.clone());
+        let mut alerts = conclusion.alerts.clone();
+        alerts.extend(memory.failure_of(None).and_then(FailureStreak::alert).filter(|_| watched.is_err()));
+        self.reporter.update_alerts(&mut memory.raised, alerts);
 
+        if let Err(error) = &watched
+            && appraisal.unknown.is_none()
+            && !matches!(error, Error::Busy(_))
+        {
+            self.note_failure_to_read(error);
+        }
         if let Some(error) = &appraisal.unknown {
             self.note_failure_to_read(error);
             if matches!(conclusion.decision, Decision::Wait(_) | Decision::CallPerson(_)) {
                 self.reporter.report_decision(&conclusion.decision);
             }
         }
+
+        self.page_and_report_results(&appraisal).await;
 
         // Another operation may hold the lock for hours while it waits for the lost member, so it is shut
         // down for the repair. So is the last part of an earlier repair, wherever that runs.
@@ -93,6 +111,50 @@ impl Controller {
             }
         }
         appraisal.unless_incomplete()
+    }
+
+    async fn watch_rows_of_last_answer(&mut self, appraisal: Option<&Appraisal>) -> Result<bool, Error> {
+        let (Some(nodes), Some(watch)) = (self.reader.take_last_answer(), &mut self.watch) else {
+            return Ok(false);
+        };
+
+        // A change counts by itself, and a repair must not wait for a count.
+        let is_change_due = appraisal.is_none_or(|appraisal| appraisal.conclusion.decision.is_action());
+        let is_released =
+            |known: &KnownCrash| appraisal.is_some_and(|it| it.desired.released.contains(&token_of(known)));
+        let may_count = !is_change_due && self.memory.crashes.iter().all(is_released);
+
+        let leave = may_count.then_some::<IsAllowed<'_>>(&is_released);
+        watch.run_round(&self.cluster, &nodes, leave, self.limits.interval).await
+    }
+
+    /// Resolves the pages of an earlier process or of another instance too, once this one can tell that they are over.
+    async fn page_and_report_results(&mut self, appraisal: &Appraisal) {
+        let Appraisal { conclusion, history, observation, unknown, .. } = appraisal;
+        if unknown.is_some() {
+            return self.page_own_alerts().await;
+        }
+        self.page_alerts(|cause| cause.needs_watching && !conclusion.is_calm).await;
+
+        let deliver = |past: &_, result: &_| self.reporter.report_result(past, result);
+        self.results.deliver(&self.cluster, history, Some(observation), deliver).await;
+    }
+
+    pub(super) async fn page_own_alerts(&mut self) {
+        self.page_alerts(|_| true).await;
+    }
+
+    /// `is_undecided` judges the open pages that this controller has not raised.
+    async fn page_alerts(&mut self, is_undecided: impl Fn(&Cause) -> bool) {
+        let as_cause = |alert: &Alert| {
+            (alert.key(), Cause { text: alert.to_string(), needs_watching: alert.needs_watching() })
+        };
+        let causes = self.memory.raised.iter().map(as_cause).collect();
+
+        let mut of_others = self.pager.open();
+        of_others.retain(|name, cause| !self.pager.has_delivered(name) && is_undecided(cause));
+        let undecided = of_others.into_keys().collect();
+        self.pager.settle(&self.cluster, causes, &undecided, |page| self.reporter.page(page)).await;
     }
 
     fn note_failure_to_read(&mut self, error: &Error) {
@@ -176,6 +238,7 @@ impl Controller {
     async fn follow(&mut self, operation: &Operation, appraisal: &Appraisal) -> Result<(), Error> {
         let action = &appraisal.conclusion.decision;
         let interval = self.limits.interval;
+        self.results.note_run(operation.clone());
         let mut events = operation.events();
         let mut next_appraisal = later(self.now(), interval);
 

@@ -29,6 +29,14 @@ impl KnownCrash {
 }
 
 impl CrashRecords {
+    pub(super) fn has_crashes(&self) -> bool {
+        !self.crashes.is_empty()
+    }
+
+    pub(super) fn has_allowed_counts(&self) -> bool {
+        self.allowed_at.is_some()
+    }
+
     pub(super) fn of(records: &[JournalRecord]) -> Self {
         let mut found = Self::default();
         for JournalRecord { at, record, .. } in records {
@@ -41,7 +49,9 @@ impl CrashRecords {
                     found = Self { crashes: Vec::new(), allowed_at: Some(*at) };
                 }
                 // No earlier crash stood then, so a later restart of its member must not bring it back.
-                Record::RowsEqual { .. } => found.allowed_at = Some(*at),
+                Record::RowsEqual { .. } | Record::RowsProven { is_complete: true } => {
+                    found.allowed_at = Some(*at)
+                }
                 _ => {}
             }
         }
@@ -73,6 +83,6 @@ impl History {
     }
 
     pub(crate) fn has_crashes(&self) -> bool {
-        self.operations().any(|past| !past.crash_records.crashes.is_empty())
+        self.operations().any(|past| past.crash_records.has_crashes())
     }
 }

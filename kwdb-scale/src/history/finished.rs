@@ -14,16 +14,13 @@ impl Finished {
         self.by_id().get(id).cloned()
     }
 
+    /// Forgets all others, so that a handle does not grow with its age.
     pub(crate) fn keep_those_of(&self, history: &History) {
-        let mut by_id = self.by_id();
-        for entry in &history.0 {
-            if let Entry::Operation(past) = entry
-                && past.state().has_ended()
-                && !by_id.contains_key(&past.id)
-            {
-                by_id.insert(past.id.clone(), past.clone());
-            }
-        }
+        let finished = history.0.iter().filter_map(|entry| match entry {
+            Entry::Operation(past) if past.state().has_ended() => Some((past.id.clone(), past.clone())),
+            _ => None,
+        });
+        *self.by_id() = finished.collect();
     }
 
     fn by_id(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Past>>> {

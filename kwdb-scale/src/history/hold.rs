@@ -4,6 +4,7 @@ use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Purpose, Reco
 
 use super::State;
 use super::initiator::is_controller;
+use super::interventions::{Asked, Intervention, interventions_in};
 
 /// Returns a token if a person has paused, stopped or undone the operation. A controller leaves the operation
 /// alone until its service releases that token. The token includes the number of such interventions, so that
@@ -17,13 +18,18 @@ pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -
         let earlier_ledger = Ledger::replay(before_giving_way.iter().map(|entry| &entry.record)).ok()?;
         is_halted_by_person(&earlier_ledger)
     } else {
-        is_halted_by_person(ledger)
+        is_halted_by_person(ledger) || is_held_since_stop(ledger, &interventions_in(records))
     };
 
     // The time at the beginning of an id is unique.
     let time = id.split('-').next()?;
     let interventions = before_giving_way.iter().filter(|entry| is_intervention(&entry.record)).count();
     is_held.then(|| format!("{time}-{interventions}"))
+}
+
+/// A hold for rows runs an operation that a person has stopped, and so hides that stop from its ledger.
+pub(super) fn is_held_since_stop(ledger: &Ledger, interventions: &[Intervention]) -> bool {
+    ledger.only_holds() && interventions.last().is_some_and(|last| last.asked == Asked::Stop)
 }
 
 /// Returns `true` for a record of an undo that makes way for a repair, or for another host.

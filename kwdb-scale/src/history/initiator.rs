@@ -1,4 +1,4 @@
-//! The initiators by which controllers recognize their own operations.
+//! The initiators by which controllers recognize their own operations, and that of the watch over rows.
 
 /// The beginning of a controller's name. The journal of a repair under this name proves a fence.
 pub(crate) const CONTROLLER: &str = "controller:";
@@ -7,4 +7,8 @@ pub(crate) const CONTROLLER_WITHOUT_FENCE: &str = "controller-unfenced:";
 
 pub(crate) fn is_controller(by: &str) -> bool {
     by.starts_with(CONTROLLER) || by.starts_with(CONTROLLER_WITHOUT_FENCE)
+}
+
+pub(crate) fn watch_name() -> String {
+    format!("watch:{}", kwdb_scale_local::operator())
 }

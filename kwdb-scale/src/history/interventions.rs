@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Intervention {
-    /// The time at which the journal recorded it.
+    /// The time at which the journal recorded it, or at which a [pending](crate::Past::pending_requests) one is due.
     pub at: Timestamp,
     /// The request.
     pub asked: Asked,

@@ -8,15 +8,19 @@ mod hold;
 pub(crate) mod initiator;
 mod interventions;
 mod journal_id;
+mod lasting;
+pub(crate) mod note;
 mod outlook;
 pub(crate) mod ownership;
 mod past;
 mod read;
+pub(crate) mod requests;
 mod revision;
 pub(crate) mod row_evidence;
+mod runs;
+pub(crate) mod standing;
 mod state;
 pub(crate) mod store;
-pub(crate) mod unattended;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +34,7 @@ pub(crate) use crashes::KnownCrash;
 pub(crate) use finished::Finished;
 pub use interventions::{Asked, Intervention};
 pub(crate) use journal_id::{key_in_id, new_journal_id, plan_in_id, truncate_name};
+pub(crate) use lasting::Lasting;
 pub use outlook::{Obstacle, Outlook};
 use past::Completion;
 pub use past::{Past, PastStep, Resumption};
@@ -164,11 +169,12 @@ impl History {
     }
 
     /// Returns the operation to look at first, apart from a running one: the newest if it is unfinished, and
-    /// otherwise the one that ended last.
+    /// otherwise the change that ended last.
     pub fn last(&self) -> Option<&Past> {
         let unfinished = self.newest_unfinished().ok().flatten().filter(|past| !past.is_running);
         unfinished.or_else(|| {
-            self.operations().filter(|past| !past.is_running).max_by_key(|past| past.last_record())
+            let changes = self.operations().filter(|past| !past.is_running && !past.is_of_rows());
+            changes.max_by_key(|past| past.last_record())
         })
     }
 

@@ -52,18 +52,7 @@ impl History {
     /// The history records which operation is running. Without an observation, changes to the cluster since
     /// the journal's last record are not considered.
     pub fn outlook(&self, past: &Past, observation: Option<&Observation>) -> Outlook {
-        self.outlook_of(past.id(), past.ledger(), past.state(), observation)
-    }
-
-    /// Says how the operation `id` can go on, like [`outlook`](Self::outlook), but from a ledger that may be
-    /// newer than the history's.
-    pub(crate) fn outlook_of(
-        &self,
-        id: &str,
-        ledger: &Ledger,
-        state: State,
-        observation: Option<&Observation>,
-    ) -> Outlook {
+        let (id, ledger, state) = (past.id(), past.ledger(), past.state());
         let mut outlook = Outlook::default();
         match (state, &ledger.ended) {
             // Another process has taken the lock, so this ledger cannot tell whether a resume or an undo is

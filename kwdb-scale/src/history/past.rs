@@ -3,7 +3,7 @@
 use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::execute::{End, JournalRecord, Ledger, Record, StopReason};
+use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Purpose, Record, StopReason};
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
 use serde::{Serialize, Serializer};
@@ -12,6 +12,8 @@ use super::crashes::CrashRecords;
 use super::hold::{hold_token, is_withdrawal};
 use super::interventions::{Asked, Intervention, interventions_in};
 use super::journal_id::initiator_in_id;
+use super::requests::{Request, Requests};
+use super::runs::{Setback, ends_in, is_stop_for_rows, setbacks_in};
 use super::state::State;
 use crate::progress::Snapshot;
 use crate::text;
@@ -40,10 +42,13 @@ pub struct Past {
     hold_token: Option<String>,
     /// The time at which a controller has begun to undo it.
     pub(crate) withdrawn_at: Option<Timestamp>,
-    /// The number of runs in which the current step has failed.
-    pub(crate) failures: usize,
-    /// The number of runs that have stopped by themselves in the current step, for any reason.
-    pub(super) stops: usize,
+    /// The setbacks of the current step.
+    pub(crate) setbacks: Vec<Setback>,
+    /// The result of each run that has recorded one.
+    pub(crate) ends: Vec<End>,
+    /// The last time at which it has found the replicas of all time-series ranges equal.
+    pub(crate) proven_at: Option<Timestamp>,
+    pub(crate) requests: Requests,
     /// Its last run has stopped for short replicas.
     pub(crate) is_stopped_for_rows: bool,
     pub(super) crash_records: CrashRecords,
@@ -89,38 +94,56 @@ impl Past {
     /// nothing.
     pub(crate) async fn read(journals: &dyn Journals, id: &str) -> Result<Option<Self>, PortError> {
         let records = journals.open(id).await?.records().await?;
-        let Some(first) = records.first() else { return Ok(None) };
-        let last = records.last().unwrap_or(first);
+        if records.is_empty() {
+            return Ok(None);
+        }
 
         let ledger = Ledger::replay(records.iter().map(|r| &r.record))
             .map_err(|e| PortError::new(PortErrorKind::Malformed, e.to_string()))?;
-        let (running_time, steps) = running_time_and_steps(&ledger, &records);
-        let last_progress = steps.iter().filter_map(|step| step.ended).max().unwrap_or(first.at);
+        Ok(Some(Self::new(id, ledger, &records)))
+    }
 
-        Ok(Some(Self {
+    /// Returns the operation as a run has left it whose journal may lack its last records, or is not at hand.
+    pub(crate) fn after_run(recorded: Option<&Self>, id: &str, ledger: Ledger) -> Self {
+        match recorded {
+            Some(recorded) => Self { ledger, is_running: false, ..recorded.clone() },
+            None => Self::new(id, ledger, &[]),
+        }
+    }
+
+    fn new(id: &str, ledger: Ledger, records: &[JournalRecord]) -> Self {
+        let began = records.first().map(|entry| entry.at).unwrap_or_default();
+        let last_record = records.last().map_or(began, |entry| entry.at);
+        let (running_time, steps) = running_time_and_steps(&ledger, records);
+        let last_progress = steps.iter().filter_map(|step| step.ended).max().unwrap_or(began);
+        let proof = records.iter().rfind(|entry| entry.record == Record::RowsProven { is_complete: true });
+
+        Self {
             id: id.to_owned(),
             by: initiator_in_id(id, &ledger.plan),
-            hold_token: hold_token(id, &ledger, &records),
+            hold_token: hold_token(id, &ledger, records),
             withdrawn_at: records.iter().find(|entry| is_withdrawal(&entry.record)).map(|entry| entry.at),
-            failures: count_failures(&records),
-            stops: count_stops(&records),
+            setbacks: setbacks_in(records),
+            ends: ends_in(records),
+            proven_at: proof.map(|entry| entry.at),
+            requests: Requests::default(),
             is_stopped_for_rows: records.last_chunk().is_some_and(is_stop_for_rows),
-            crash_records: CrashRecords::of(&records),
+            crash_records: CrashRecords::of(records),
             records: records.len(),
             ledger,
-            began: first.at,
-            last_record: last.at,
-            last_seen: last.at,
+            began,
+            last_record,
+            last_seen: last_record,
             last_progress,
             running_time,
             steps,
             resumed: records.iter().filter_map(as_resumption).collect(),
             cause: records.iter().find_map(as_cause),
-            interventions: interventions_in(&records),
+            interventions: interventions_in(records),
             fraction: 0.0,
             is_running: false,
             halts: records.iter().filter(|entry| is_halt(&entry.record)).count(),
-        }))
+        }
     }
 
     /// Returns the id of its journal.
@@ -130,10 +153,13 @@ impl Past {
 
     /// Returns its goal, such as `scale-in of n4`.
     pub fn goal(&self) -> String {
-        // No other journal has an empty plan.
-        if self.ledger.plan.is_empty() {
-            let part = if self.ledger.are_all_rows_equal() { "end of" } else { "hold of balancing for" };
-            return format!("{part} a cure of rows");
+        if self.is_of_rows() {
+            let goal = match self.ledger.held_balancing() {
+                Some(_) => "hold of balancing for a cure of rows",
+                None if self.ledger.are_all_rows_equal() => "end of a cure of rows",
+                None => "count of rows",
+            };
+            return goal.to_owned();
         }
         text::describe_goal(&self.ledger.plan)
     }
@@ -194,6 +220,49 @@ impl Past {
     /// Returns who has asked to pause, stop, resume or undo it, oldest first.
     pub fn interventions(&self) -> &[Intervention] {
         &self.interventions
+    }
+
+    /// Returns the pauses and the undo that are stored, and that no run has taken up yet. The time of each is that at
+    /// which it is due.
+    pub fn pending_requests(&self) -> Vec<Intervention> {
+        let Requests { pause, deadline, undo, .. } = &self.requests;
+        if self.state().has_ended() || self.ledger.cancel == Some(Cancel::Undo) {
+            return Vec::new();
+        }
+
+        let is_pausing = self.ledger.is_suspending() || self.ledger.is_suspended();
+        let pause = pause.as_ref().filter(|_| !is_pausing);
+        let deadline = deadline.as_ref().filter(|deadline| !is_pausing || deadline.at > self.last_record);
+
+        let mut pending = Vec::new();
+        for (asked, request) in
+            [(Asked::Undo, undo.as_ref()), (Asked::Pause, pause), (Asked::Pause, deadline)]
+        {
+            pending.extend(request.map(|Request { by, at }| Intervention {
+                at: *at,
+                asked,
+                by: Some(by.clone()),
+            }));
+        }
+        pending
+    }
+
+    /// Returns what the next run must do in place of the plan, and who has asked for that.
+    pub(crate) fn due_request(&self, now: Timestamp) -> Option<(Purpose, String)> {
+        if self.state().has_ended() || self.ledger.cancel == Some(Cancel::Undo) {
+            return None;
+        }
+        if let Some(undo) = &self.requests.undo {
+            return Some((Purpose::Undo, undo.by.clone()));
+        }
+
+        let is_pausing = self.ledger.is_suspending() || self.ledger.is_suspended();
+        self.requests.due_pause(now).filter(|_| !is_pausing).map(|pause| (Purpose::Suspend, pause.by))
+    }
+
+    /// Returns `true` for the journal of a cure or of the watch over rows. No other has an empty plan.
+    pub(crate) fn is_of_rows(&self) -> bool {
+        self.ledger.plan.is_empty()
     }
 
     /// Returns its resumptions, oldest first.
@@ -280,7 +349,7 @@ impl Past {
 
     pub(super) fn completion(&self) -> Completion {
         match &self.ledger.ended {
-            _ if self.ledger.plan.is_empty() => Completion::Void,
+            _ if self.is_of_rows() => Completion::Void,
             Some(End::Done(_) | End::Undone(_)) => Completion::Over,
             Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => Completion::Void,
             Some(End::Stopped(stopped)) if stopped.reason.is_final() => Completion::Over,
@@ -296,44 +365,6 @@ fn is_halt(record: &Record) -> bool {
         Record::Ended { end: End::Stopped(stopped) } => stopped.reason != StopReason::Shutdown,
         _ => false,
     }
-}
-
-/// Returns `true` if a run has stopped for short replicas. That of a paused operation or of an earlier release
-/// has another reason, and shows only in the record before it.
-fn is_stop_for_rows([previous, last]: &[JournalRecord; 2]) -> bool {
-    let Record::Ended { end: End::Stopped(stopped) } = &last.record else { return false };
-    let may_be_for_rows = matches!(stopped.reason, StopReason::GateClosed | StopReason::Suspended);
-    let has_found_loss = matches!(previous.record, Record::RowsShort { .. });
-    stopped.reason == StopReason::ShortReplica || (may_be_for_rows && has_found_loss)
-}
-
-/// Returns the number of runs that have failed since the current step began. Short replicas are no failure of
-/// the step.
-fn count_failures(records: &[JournalRecord]) -> usize {
-    let mut failures = 0;
-    for pair in records.array_windows() {
-        let [_, entry] = pair;
-        match &entry.record {
-            Record::Admitted | Record::StepDone { .. } => failures = 0,
-            Record::Ended { end: End::Stopped(stopped) } => {
-                let reasons = [StopReason::ActFailed, StopReason::Deadline, StopReason::GateClosed];
-                if reasons.contains(&stopped.reason) && !is_stop_for_rows(pair) {
-                    failures += 1;
-                }
-            }
-            _ => {}
-        }
-    }
-    failures
-}
-
-fn count_stops(records: &[JournalRecord]) -> usize {
-    let newest_first = records.iter().rev().map(|entry| &entry.record);
-    let of_step = newest_first.take_while(|record| !matches!(record, Record::StepDone { .. }));
-
-    let requested = [StopReason::Cancelled, StopReason::Suspended, StopReason::Shutdown];
-    let is_own_stop = |record: &&Record| matches!(record, Record::Ended { end: End::Stopped(stopped) } if !requested.contains(&stopped.reason));
-    of_step.filter(is_own_stop).count()
 }
 
 /// Returns an operation's running time and the times of its steps. The time between a stop and a resume is
@@ -420,6 +451,8 @@ struct Summary<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'a str>,
     interventions: &'a [Intervention],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pending_requests: Vec<Intervention>,
     ended: Option<Timestamp>,
     seconds: i64,
     state: State,
@@ -449,6 +482,7 @@ impl Serialize for Past {
             resumed: &self.resumed,
             cause: self.cause(),
             interventions: &self.interventions,
+            pending_requests: self.pending_requests(),
             ended: self.ended(),
             state: self.state(),
             seconds: self.running_time.as_secs(),

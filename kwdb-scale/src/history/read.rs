@@ -5,6 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 
+use super::requests::Requests;
 use super::{Damaged, Entry, Finished, History, Past};
 use crate::progress::Snapshot;
 
@@ -79,6 +80,17 @@ impl History {
             }
         }
         self
+    }
+
+    pub(crate) fn set_requests(&mut self, id: &str, requests: Requests) {
+        for entry in &mut self.0 {
+            if let Entry::Operation(past) = entry
+                && past.id == id
+            {
+                Arc::make_mut(past).requests = requests;
+                return;
+            }
+        }
     }
 
     /// Records that an operation is running: the newest that has not ended and that `is_running` accepts.

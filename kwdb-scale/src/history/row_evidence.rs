@@ -6,7 +6,6 @@ use kwdb_scale_core::comparison::EXTENT_CHECK;
 use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::topology::NodeClass;
-use kwdb_scale_core::warning::WarningKind;
 
 use super::{History, Past, State};
 
@@ -80,7 +79,7 @@ impl Evidence {
 }
 
 fn has_found_short_replicas(past: &Past) -> bool {
-    past.warnings().iter().any(|warning| warning.kind == WarningKind::ShortReplica)
+    !past.short_replicas().is_empty()
 }
 
 /// Tells the checks of a plan which old stores it must not delete.

@@ -1,8 +1,11 @@
 //! The numbers of a status and of an operation, with names that any metrics library takes.
 
+use jiff::Timestamp;
+use kwdb_scale_core::topology::NodeClass;
 use serde::Serialize;
 
 use super::status::{NodeStatus, Status};
+use crate::history::State;
 use crate::progress::Snapshot;
 
 /// One value of a gauge. A value that is unknown has no figure.
@@ -29,7 +32,8 @@ fn known(gauges: impl IntoIterator<Item = Gauge>, labels: &[(&'static str, Strin
 }
 
 impl Status {
-    /// Returns the figures of the cluster, of each node, and of the running operation.
+    /// Returns the figures of the cluster, of each node that is not removed, and of the unfinished operation.
+    /// `docs/reference/metrics.md` lists them.
     pub fn figures(&self) -> Vec<Figure> {
         let ranges = self.ranges.as_ref();
         let gauges = [
@@ -41,20 +45,64 @@ impl Status {
                 "Ranges that lack a replica",
                 ranges.map(|it| it.under_replicated),
             ),
-            ("kwdb_operations_running", "Operations that run", Some(usize::from(self.running.is_some()))),
+            (
+                "kwdb_operations_running",
+                "Operations that run",
+                self.rows.map(|_| usize::from(self.is_operation_running())),
+            ),
             (
                 "kwdb_operations_unfinished",
                 "Operations that wait for a resume or an undo",
-                Some(self.unfinished.len()),
+                self.rows
+                    .map(|_| self.unfinished.iter().filter(|past| past.state() != State::Running).count()),
+            ),
+            (
+                "kwdb_nodes_unguarded",
+                "Nodes that KWDB is emptying while no operation runs",
+                self.count_unguarded(),
+            ),
+            (
+                "kwdb_nodes_with_short_replicas",
+                "Nodes on which the last count has found a short replica",
+                self.rows.map(|rows| rows.short_nodes),
+            ),
+            (
+                "kwdb_balancing_held",
+                "1 if time-series balancing is off until the rows are proven",
+                self.rows.and_then(|rows| rows.is_held).map(usize::from),
             ),
         ];
 
         let mut figures =
             known(gauges.map(|(name, help, count)| (name, help, count.map(|count| count as f64))), &[]);
-        figures.extend(self.nodes.iter().flat_map(figures_of_node));
-        figures.extend(self.running.iter().flat_map(Snapshot::figures));
+        figures.extend(
+            self.nodes.iter().filter(|node| node.class != NodeClass::Removed).flat_map(figures_of_node),
+        );
+        match &self.running {
+            Some(running) => figures.extend(running.figures()),
+            None => figures.extend(known([last_progress_gauge(self.last_progress)], &[])),
+        }
         figures
     }
+
+    fn is_operation_running(&self) -> bool {
+        self.running.is_some() || self.unfinished.iter().any(|past| past.state() == State::Running)
+    }
+
+    fn count_unguarded(&self) -> Option<usize> {
+        let is_being_emptied =
+            |node: &&NodeStatus| node.class == NodeClass::Leaving && node.replicas != Some(0);
+        let marked = self.nodes.iter().filter(is_being_emptied).count();
+        self.rows.map(|_| if self.is_operation_running() { 0 } else { marked })
+    }
+}
+
+fn last_progress_gauge(at: Option<Timestamp>) -> Gauge {
+    (
+        "kwdb_operation_last_progress_timestamp_seconds",
+        "The time of its last progress",
+        at.map(|at| at.as_second() as f64),
+    )
 }
 
 fn figures_of_node(node: &NodeStatus) -> Vec<Figure> {
@@ -86,11 +134,7 @@ impl Snapshot {
                 self.replicas.map(|(left, _)| left as f64),
             ),
             ("kwdb_operation_warnings", "The warnings of its current run", Some(self.warnings.len() as f64)),
-            (
-                "kwdb_operation_last_progress_timestamp_seconds",
-                "The time of its last progress",
-                self.last_progress.map(|at| at.as_second() as f64),
-            ),
+            last_progress_gauge(self.last_progress),
         ];
         known(gauges, &[])
     }

@@ -7,9 +7,7 @@ use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::time::{sleep, timeout};
 
-use super::caller::must_not_pose_as_controller;
 use super::handle::Operation;
-use super::pause_request::cannot_pause;
 use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
@@ -75,7 +73,7 @@ impl Cluster {
         })
     }
 
-    async fn await_unlock(&self, plan: &Plan) {
+    pub(super) async fn await_unlock(&self, plan: &Plan) {
         let unlocked = async {
             while self.is_locked_for(plan).await {
                 sleep(HANDOVER_POLL).await;
@@ -107,50 +105,8 @@ impl Operation {
         }
     }
 
-    /// Pauses the operation, and waits until no more data moves. This is `kwscale pause`, and
-    /// [`suspend`](Self::suspend) says what it does. It succeeds at once if the operation is paused already.
-    ///
-    /// If the future is dropped, a request that was made stands.
-    ///
-    /// # Errors
-    /// Returns [`Error::Ended`] if the operation has ended first. Fails with [`ErrorReason::CannotPause`] if it is a
-    /// repair whose data is not yet safe, is being undone, or has stopped for another reason on the way.
-    pub async fn pause(&self) -> Result<(), Error> {
-        let past = self.try_to_pause().await?;
-        match past.state() {
-            State::Paused => Ok(()),
-            _ if past.state().has_ended() => Err(Error::Ended(format!("the operation has ended: {past}"))),
-            _ => Err(cannot_pause(past.to_string())),
-        }
-    }
-
-    /// Returns the operation as it is once no run goes on.
-    pub(super) fn try_to_pause(&self) -> BoxFuture<'_, Result<Past, Error>> {
-        Box::pin(async move {
-            let cluster = self.cluster();
-            let by = self.requester();
-            must_not_pose_as_controller(Some(&by))?;
-
-            let past = self.past().await?;
-            let run = match past.state() {
-                State::Running => {
-                    cluster.ask_to_suspend(&past, &by).await?;
-                    cluster.attach(self.past().await?).await?
-                }
-                State::Interrupted | State::LeftMoving | State::Stopped(_) => {
-                    cluster.suspend_with(&past, ResumeOptions::default().by(by)).await?
-                }
-                _ => return Ok(past),
-            };
-
-            run.await_end().await;
-            cluster.await_unlock(&past.ledger().plan).await;
-            self.past().await
-        })
-    }
-
     /// Resumes the operation in this process, and returns the handle of that run. This ends a pause. If it runs
-    /// already, returns the handle of the current run.
+    /// already, returns the handle of the current run. [`Cluster::resume`] says what becomes of stored requests.
     ///
     /// # Errors
     /// See [`Cluster::resume`].
@@ -170,23 +126,5 @@ impl Operation {
             _ => self.cluster().resume_with(&past, options).await?,
         };
         Ok(run.by(by))
-    }
-
-    /// Begins a run that undoes the operation, after it has paused a run that goes on.
-    pub(super) async fn start_undo(&self) -> Result<Self, Error> {
-        let mut past = self.past().await?;
-        if past.state() == State::Running {
-            if past.ledger().plan.marks_dead_nodes() && !past.ledger().is_data_safe() {
-                let why = "only the process that runs a repair can undo it before its data is safe; ask there, or let it finish";
-                let error = PortError::new(PortErrorKind::Denied, why);
-                return Err(Error::because(
-                    ErrorReason::CannotPause,
-                    format!("operation {} is not undone", past.id()),
-                    error,
-                ));
-            }
-            past = self.try_to_pause().await?;
-        }
-        self.cluster().undo_with(&past, ResumeOptions::default().by(self.requester())).await
     }
 }

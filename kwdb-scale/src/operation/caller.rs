@@ -1,6 +1,9 @@
-//! Checks the name that a caller gives for the journal.
+//! Refuses what no caller may ask for.
 
-use crate::error::Error;
+use kwdb_scale_core::plan::Plan;
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+
+use crate::error::{Error, ErrorReason};
 use crate::history::initiator::is_controller;
 use crate::spec::SpecError;
 
@@ -12,4 +15,18 @@ pub(super) fn must_not_pose_as_controller(by: Option<&str>) -> Result<(), Error>
         by.escape_debug()
     );
     Err(Error::Spec(SpecError::new(None, what)))
+}
+
+pub(super) fn must_be_no_repair(plan: &Plan) -> Result<(), Error> {
+    if !plan.marks_dead_nodes() {
+        return Ok(());
+    }
+    Err(cannot_pause(
+        "it removes dead nodes, and a repair must not wait before its data is safe; let it finish, or resume it",
+    ))
+}
+
+pub(super) fn cannot_pause(why: &str) -> Error {
+    let error = PortError::new(PortErrorKind::Denied, why);
+    Error::because(ErrorReason::CannotPause, "the operation cannot be paused", error)
 }

@@ -6,7 +6,7 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use super::handle::Operation;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::history::Past;
+use crate::history::{Past, State};
 
 impl Cluster {
     pub(super) async fn operation_with_key(
@@ -20,7 +20,7 @@ impl Cluster {
 
     /// Fails if the key belongs to another plan.
     pub(crate) async fn find_by_key(&self, key: &str, plan: &Plan) -> Result<Option<Past>, Error> {
-        let Some(past) = self.find_operation(key, |_| true).await? else { return Ok(None) };
+        let Some(past) = self.find_operation(key, has_spent_its_key).await? else { return Ok(None) };
         if past.ledger().plan.id == plan.id {
             return Ok(Some(past));
         }
@@ -33,4 +33,9 @@ impl Cluster {
         let error = PortError::new(PortErrorKind::Config, why);
         Err(Error::because(ErrorReason::KeyReused, format!("plan {} is not started", plan.id), error))
     }
+}
+
+/// A start that was refused has changed nothing, so it may be repeated.
+pub(super) fn has_spent_its_key(past: &Past) -> bool {
+    past.state() != State::Refused
 }

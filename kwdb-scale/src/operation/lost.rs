@@ -55,7 +55,7 @@ fn not_in_the_plan(machine: &NodeRef) -> Error {
     Error::needs_person("targets-known", &message, cure)
 }
 
-fn still_live(machine: &NodeRef) -> Error {
+pub(super) fn still_live(machine: &NodeRef) -> Error {
     let message = format!("{machine} is stated to be gone, but its node is live");
     let cure = "if it has just died, try again in 15 s; if it is running, do not state that it is gone";
     Error::needs_person("gone-down", &message, cure)

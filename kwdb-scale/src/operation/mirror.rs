@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::handle::Operation;
+use super::obey::POLL;
 use super::outcome::interruption;
-use super::pause_request::POLL;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, State};

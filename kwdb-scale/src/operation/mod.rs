@@ -7,13 +7,11 @@ mod recheck;
 
 mod by_id;
 
-mod supervise;
-
 mod unfinished;
 
 mod resume;
 
-mod pause;
+mod control;
 
 mod caller;
 mod close;
@@ -26,8 +24,8 @@ mod handle;
 mod lock;
 mod lost;
 mod mirror;
+mod obey;
 mod outcome;
-mod pause_request;
 mod reopen;
 mod repair;
 mod spawn;
@@ -36,6 +34,7 @@ mod task;
 pub use handle::Operation;
 pub use leftovers::Leftover;
 pub(crate) use lock::HeldLock;
+pub(crate) use outcome::result_of_run;
 pub use outcome::{Proof, Stopped};
 pub use recheck::Recheck;
 pub(crate) use recommission::find_node;

@@ -3,14 +3,17 @@
 use std::fmt;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use kwdb_scale_core::execute::{End, StopReason, Stopped as CoreStopped};
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::error::Error;
-use crate::history::Outlook;
+use crate::history::standing::Attendant;
+use crate::history::{History, Outlook, Past};
 use crate::next::Next;
 
 /// The evidence that an operation reached its end state, as reported by the remaining members. For an undo,
@@ -19,6 +22,7 @@ use crate::next::Next;
 pub struct Proof {
     pub(super) lines: Vec<String>,
     pub(super) is_undo: bool,
+    pub(super) needs_person: bool,
     pub(super) warnings: Vec<Warning>,
 }
 
@@ -37,6 +41,11 @@ impl Proof {
     /// count them. Call a person, and keep the disks of the lost machine.
     pub fn unproven_rows(&self) -> Option<&Warning> {
         self.warnings.iter().find(|warning| warning.kind == WarningKind::RowsUnproven)
+    }
+
+    /// Returns `true` if a repair has left rows unproven, or streams without their capture. `kwscale` then exits with 5.
+    pub fn needs_person(&self) -> bool {
+        self.needs_person
     }
 
     /// Returns a JSON object with `undone`, `lines` and `warnings`.
@@ -72,12 +81,40 @@ pub struct Stopped {
     pub(super) end: Box<End>,
     pub(super) outlook: Arc<Outlook>,
     pub(super) next: Next,
+    pub(super) needs_person: bool,
     pub(super) warnings: Arc<[Warning]>,
     /// The error that kept an undo, or the stop of another process, from starting.
     pub(super) cause: Option<Arc<Error>>,
 }
 
 impl Stopped {
+    /// `past` is the operation as its run has left it.
+    pub(super) fn new(
+        past: &Past,
+        end: End,
+        warnings: Vec<Warning>,
+        history: &History,
+        observation: Option<&Observation>,
+        now: Timestamp,
+    ) -> Self {
+        // The journal decides, because only that is left after a restart.
+        let recorded = history.get(past.id()).unwrap_or(past);
+        Self {
+            id: past.id().to_owned(),
+            end: Box::new(end),
+            outlook: Arc::new(history.outlook(past, observation)),
+            next: history.standing(recorded, observation, now, Attendant::Service).next,
+            needs_person: past.needs_person(),
+            warnings: warnings.into(),
+            cause: None,
+        }
+    }
+
+    /// Returns `true` if only a person can mend its cause. `kwscale` then exits with 5.
+    pub fn needs_person(&self) -> bool {
+        self.needs_person
+    }
+
     /// Returns the id of the operation's journal.
     pub fn id(&self) -> &str {
         &self.id
@@ -122,7 +159,7 @@ impl Stopped {
         self.cause.as_ref().map_or_else(|| self.outlook.cures.clone(), |cause| cause.cures())
     }
 
-    /// Returns the state of the operation and the possible actions, as of the time when it stopped.
+    /// Returns the possible actions and their obstacles, as of the time when it stopped.
     pub fn outlook(&self) -> &Outlook {
         &self.outlook
     }
@@ -173,6 +210,24 @@ impl fmt::Debug for Stopped {
 impl std::error::Error for Stopped {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         self.error().map(|cause| cause as _)
+    }
+}
+
+/// Returns the result of one of the runs that the journal of `past` records.
+pub(crate) fn result_of_run(
+    past: &Past,
+    end: &End,
+    warnings: Vec<Warning>,
+    history: &History,
+    observation: Option<&Observation>,
+    now: Timestamp,
+) -> Result<Proof, Stopped> {
+    match end {
+        End::Done(lines) | End::Undone(lines) => {
+            let is_undo = matches!(end, End::Undone(_));
+            Ok(Proof { lines: lines.clone(), is_undo, needs_person: past.needs_person(), warnings })
+        }
+        End::Stopped(_) => Err(Stopped::new(past, end.clone(), warnings, history, observation, now)),
     }
 }
 

@@ -11,22 +11,26 @@ use kwdb_scale_core::comparison::CRASH_CHECK;
 use kwdb_scale_core::execute::{
     End, Inheritance, Launch, Ledger, Operation as CoreOperation, Progress, Purpose,
 };
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use kwdb_scale_local::operator;
 
 use super::lock::HeldLock;
-use super::pause_request::POLL;
+use super::lost::still_live;
+use super::obey::{POLL, obey};
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::history::requests::Requests;
 use crate::history::{Past, State};
 
 /// A repair that finds the lock under this label only has to wait for a moment.
 pub(crate) const CURE_LOCK_LABEL: &str = "a cure of rows";
 /// A repair waits this long for an older operation to be undone.
 const UNDO_DEADLINE: Duration = Duration::from_secs(180);
+const TIME_TO_TAKE_LOCK: Duration = Duration::from_secs(30);
 /// The deadline for each hook during that undo.
 const HOOK_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -133,23 +137,62 @@ impl Cluster {
     async fn interrupt_last_part(&self) -> bool {
         let Some(repair) = self.running_last_part().await else { return false };
 
-        let interrupting = async {
-            if let Some(operation) = self.running_here().filter(|operation| operation.id() == repair.id()) {
-                let _ = operation.shutdown().await;
-                return true;
-            }
+        let want_lock = |time: Duration| Requests {
+            lock_wanted_until: self.ports().clock.now().checked_add(time).ok(),
+            ..Requests::default()
+        };
+        let store =
+            async |time| self.change_requests(repair.id(), |stored| stored.add(want_lock(time))).await;
 
-            // Another process can only be asked to pause.
-            if self.suspend_running(&repair).await.is_err() {
-                return false;
+        let is_stored = store(UNDO_DEADLINE).await.is_ok();
+        let run = self.running_in_memory().filter(|run| run.live().snapshot.id == repair.id());
+        match run {
+            Some(run) => obey(&run, &want_lock(UNDO_DEADLINE)),
+            None if !is_stored => return false,
+            None => {}
+        }
+
+        let unlocking = async {
+            if let Some(operation) = self.running_here() {
+                operation.await_end().await;
             }
             while self.is_locked_for(&repair.ledger().plan).await || self.running_last_part().await.is_some()
             {
                 tokio::time::sleep(POLL).await;
             }
-            true
         };
-        tokio::time::timeout(UNDO_DEADLINE, interrupting).await.unwrap_or(false)
+        let is_free = tokio::time::timeout(UNDO_DEADLINE, unlocking).await.is_ok();
+
+        // If the caller is refused after all, a service resumes this repair.
+        let _ = store(TIME_TO_TAKE_LOCK).await;
+        is_free
+    }
+
+    /// Refuses a repair whose node has returned before it displaces another, because a refusal changes nothing.
+    pub(super) async fn must_be_worth_displacing(&self, repair: &Plan) -> Result<(), Error> {
+        if self.running_last_part().await.is_none() {
+            return Ok(());
+        }
+        let Ok(observation) = self.observe_nodes().await else { return Ok(()) };
+
+        let is_live = |id: &NodeId| {
+            observation.nodes.get(id).is_some_and(|node| node.is_available == Fact::Known(true))
+        };
+        repair.gone().into_iter().find(is_live).map_or(Ok(()), |node| Err(still_live(&node.into())))
+    }
+
+    /// Returns `true` if a cure of rows or the watch had the lock, which they keep for a moment.
+    pub(super) async fn outwait_cure(&self) -> bool {
+        if !self.is_locked_by_cure().await {
+            return false;
+        }
+
+        let outwaiting = async {
+            while self.is_locked_by_cure().await {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::time::timeout(TIME_TO_TAKE_LOCK, outwaiting).await.is_ok()
     }
 
     /// Ends the repairs that only have their last part left. They leave balancing off.

@@ -12,7 +12,6 @@ use tracing::Instrument as _;
 use super::handle::Operation;
 use super::lock::HeldLock;
 use super::mirror::current_step;
-use super::pause_request;
 use super::task::Task;
 use crate::cluster::Cluster;
 use crate::progress::{self, Backlog, Event, Overall, SharedRun, Snapshot};
@@ -65,8 +64,6 @@ impl Operation {
 
         let mut recorders = Vec::new();
         let local_log = cluster.journal_directory().map(|directory| {
-            // A request to pause that is still there was meant for an earlier run.
-            pause_request::remove_request_file(directory);
             let events = add_recorder(&mut recorders);
             tokio::spawn(
                 progress::record(directory.to_owned(), snapshot.clone(), events).instrument(span.clone()),

@@ -19,9 +19,10 @@ use tokio::time::{Instant, sleep};
 
 use super::caller::must_not_pose_as_controller;
 use super::handle::Operation;
+use super::key::has_spent_its_key;
 use super::launch::OwnChecks;
 use super::lock::HeldLock;
-use super::pause_request::POLL;
+use super::obey::POLL;
 use super::spawn::Run;
 use crate::access::expected;
 use crate::cluster::Cluster;
@@ -43,7 +44,7 @@ impl Cluster {
     /// cluster with the plan before it changes anything. If they differ, [`Operation::wait`] returns
     /// [`StopReason::Refused`](kwdb_scale_core::execute::StopReason::Refused).
     ///
-    /// With a [key](crate::Plan::key), a repeated start returns the operation of the first one.
+    /// With a [key](crate::Plan::key), a repeated start returns the operation of the first one, unless that was refused.
     ///
     /// A repair displaces a running one whose [data is safe](kwdb_scale_core::execute::Ledger::is_data_safe).
     ///
@@ -98,7 +99,7 @@ impl Cluster {
 
             // The other start may have come and gone before this one has taken the lock.
             let must_be_first = |_| async {
-                match self.find_operation(key, |_| true).await? {
+                match self.find_operation(key, has_spent_its_key).await? {
                     Some(_) => Err(Error::Ended("an operation has this key already".to_owned())),
                     None => Ok(()),
                 }
@@ -141,7 +142,14 @@ impl Cluster {
         let _delays_close = self.0.admission.enter().await?;
         let is_repair = order.plan.request.operation.is_repair();
         let (lock, history) = match self.check_and_lock(&order, Configuration::Compare).await {
-            Err(Error::Busy(_)) if is_repair && self.make_lock_free().await => {
+            Err(Error::Busy(busy)) => {
+                if is_repair {
+                    self.must_be_worth_displacing(&order.plan).await?;
+                }
+                let is_free = if is_repair { self.make_lock_free().await } else { self.outwait_cure().await };
+                if !is_free {
+                    return Err(Error::Busy(busy).into());
+                }
                 self.check_and_lock(&order, Configuration::Trust).await?
             }
             locked => locked?,
@@ -160,6 +168,10 @@ impl Cluster {
                 Some(warning) => Progress::warning(warning),
                 None => Progress::Note { text: leftover.to_string() },
             });
+        }
+
+        if !order.plan.request.operation.is_repair() {
+            self.forget_requests_of_ended(history).await;
         }
 
         // Only a repair gets here with a damaged journal or with changed hooks.

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::lock::HeldLock;
-use super::pause_request;
+use super::obey::obey_stored_requests;
 use crate::cluster::Cluster;
 use crate::progress::{Overall, SharedRun, Snapshot};
 
@@ -20,7 +20,7 @@ use crate::progress::{Overall, SharedRun, Snapshot};
 const TIME_SLICE: Duration = Duration::from_millis(200);
 /// The longest wait for the last write to the event log, in case the disk hangs.
 const LAST_WRITE_DEADLINE: Duration = Duration::from_secs(1);
-/// The longest time on the operation's clock between two polls of the store for a request to pause.
+/// The longest time on the operation's clock between two polls of the store for a request.
 const LATEST_STORE_POLL: SignedDuration = SignedDuration::from_secs(2);
 
 pub(super) struct Task {
@@ -46,17 +46,10 @@ impl Task {
         let cluster = self.cluster.clone();
         let locking = cluster.keep_others_out(|progress| shared.publish(clock.now(), progress));
 
-        let store = cluster.store().map(Arc::as_ref);
         let ask_store_now = Notify::new();
-        let canceller = self.operation.canceller();
-        let listening = pause_request::listen_for_requests(
-            cluster.journal_directory(),
-            store,
-            &ask_store_now,
-            &canceller,
-        );
+        let listening = obey_stored_requests(&cluster, &shared, &ask_store_now);
 
-        // Listening for pause requests and holding the store's lock never finish. They last as long as the
+        // Listening for requests and holding the store's lock never finish. They last as long as the
         // run.
         let end = tokio::select! {
             biased;
@@ -69,7 +62,7 @@ impl Task {
     }
 
     /// Advances the operation in slices of time until it ends. Notifies `ask_store_now` whenever the store
-    /// should be polled for a request to pause.
+    /// should be polled for a request.
     async fn run(&mut self, ask_store_now: &Notify) -> End {
         let mut events = self.operation.events();
         let mut budget = TIME_SLICE;

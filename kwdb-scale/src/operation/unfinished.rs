@@ -9,6 +9,7 @@ use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::cluster::journals::damage_error;
 use crate::error::Error;
+use crate::history::standing::Attendant;
 use crate::history::{Past, State};
 use crate::next::Next;
 
@@ -59,7 +60,7 @@ impl Cluster {
         for past in list {
             let outlook = history.outlook(past, observation.as_ref());
             unfinished.push(Unfinished {
-                next: history.next_for(past, observation.as_ref(), now),
+                next: history.standing(past, observation.as_ref(), now, Attendant::Service).next,
                 cures: outlook.cures,
                 past: past.clone(),
                 cluster: self.clone(),
@@ -108,7 +109,7 @@ impl Unfinished {
         &self.past
     }
 
-    /// Resumes it as a task.
+    /// Resumes it as a task. If a pause or an undo is [stored](Past::pending_requests) and due, carries that out instead.
     ///
     /// # Errors
     /// Fails with [`Outdated`](crate::ErrorReason::Outdated) if it has stopped again after it was listed, because its
@@ -124,13 +125,5 @@ impl Unfinished {
     pub async fn resume_with(self, mut options: ResumeOptions) -> Result<Operation, Error> {
         options.needs_listed_state = true;
         self.cluster.resume_with(&self.past, options).await
-    }
-
-    /// Undoes it as a task. [`Operation::wait`] reports what was restored.
-    ///
-    /// # Errors
-    /// See [`Cluster::undo`].
-    pub async fn undo(self) -> Result<Operation, Error> {
-        self.cluster.undo(&self.past).await
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct LiveProgress {
     pub(crate) recorders: Vec<mpsc::UnboundedSender<Event>>,
     /// All events since the start, kept for the first subscriber.
     pub(crate) backlog: Option<Backlog>,
+    /// The earliest time for which the executor was asked to pause.
+    pub(crate) pause_at: Option<Timestamp>,
     last_event_at: Timestamp,
 }
 
@@ -100,6 +102,7 @@ impl SharedRun {
             listeners: Vec::new(),
             recorders: Vec::new(),
             backlog: None,
+            pause_at: None,
         });
         (Self { live, canceller: None, means: None, ended, task: Mutex::default(), is_undo: false }, end)
     }

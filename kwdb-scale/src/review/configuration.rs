@@ -108,6 +108,8 @@ async fn resolve_all_names(
 
 #[cfg(test)]
 mod tests {
+    use kwdb_scale_core::assess::check_configuration;
+    use kwdb_scale_core::assess::details::Details;
     use kwdb_scale_core::fact::Fact;
 
     use super::*;

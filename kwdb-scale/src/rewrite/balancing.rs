@@ -1,5 +1,6 @@
 //! Ends the holds that wait for a proof of the rows, and writes the journals of a cure.
 
+use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::comparison::Effort;
 use kwdb_scale_core::execute::{End, end_hold, release_balancing};
@@ -26,8 +27,9 @@ impl Cluster {
     ) {
         let Ok(now) = self.observe().await else { return };
         let history = self.recent_history_in(&now).await;
-        let is_held =
-            find_stopped_holder(&history, &now).is_some() || history.balancing_holder(&now).is_some();
+        let is_held = find_stopped_holder(&history, &now).is_some()
+            || history.balancing_holder(&now).is_some()
+            || awaits_proof(&history, &now);
 
         if !is_held {
             rewritten.are_all_proven = seen.are_others_equal;
@@ -40,7 +42,7 @@ impl Cluster {
             return;
         }
 
-        match self.with_lock_of_cure(async || self.end_holds(&now).await).await {
+        match self.with_lock_of_cure(async || self.end_holds(&now, &operator(), |_| true).await).await {
             Ok(has_restored) => rewritten.has_restored_balancing = has_restored,
             Err(error) => {
                 let message =
@@ -57,40 +59,51 @@ impl Cluster {
         rows.doubted_ranges().is_empty() && !rows.may_reach_more_later()
     }
 
+    /// Follows a count of the watch that has found all replicas equal. The caller holds the lock.
+    pub(crate) async fn end_holds_of_watch(&self, now: &Observation, by: &str) -> Result<(), Error> {
+        // The journal of any other stays as it is, because its resume counts by itself.
+        self.end_holds(now, by, |past| past.ledger().only_holds()).await.map(drop)
+    }
+
     /// Returns `true` if that has switched balancing on. An operation may have inherited the setting meanwhile.
-    async fn end_holds(&self, now: &Observation) -> Result<bool, Error> {
+    async fn end_holds(
+        &self,
+        now: &Observation,
+        by: &str,
+        may_end: fn(&Past) -> bool,
+    ) -> Result<bool, Error> {
         let history = self.read_recent_history().await?.only(&self.id().await?);
         let failure = |error| Error::port("the setting or its journal", error);
 
         let mut has_restored = false;
-        if let Some(past) = find_stopped_holder(&history, now)
+        if let Some(past) = find_stopped_holder(&history, now).filter(|past| may_end(past))
             && let Some(End::Stopped(stopped)) = &past.ledger().ended
         {
             let ports = Ports { journal: self.open_journal(past.id()).await?, ..self.ports_of(now) };
-            let by = truncate_name(&operator());
-            has_restored = end_hold(past.ledger(), stopped, by, &ports, now).await.map_err(failure)?;
+            has_restored =
+                end_hold(past.ledger(), stopped, truncate_name(by), &ports, now).await.map_err(failure)?;
         }
 
-        if let Some(holder) = history.balancing_holder(now).filter(|holder| holder.state().has_ended()) {
-            // A pause still needs balancing off, and its resume inherits the hold.
-            if history.unfinished().iter().any(|past| past.ledger().is_suspended()) {
-                return Ok(has_restored);
-            }
-            let (plan, ports) = self.open_journal_of_cure(now).await?;
-            release_balancing(holder.ledger(), plan, &ports, now).await.map_err(failure)?;
-            has_restored = true;
+        // A pause still needs balancing off, and its resume inherits the hold.
+        let holder = history.balancing_holder(now).filter(|holder| holder.state().has_ended());
+        let is_paused = history.unfinished().iter().any(|past| past.ledger().is_suspended());
+        let must_record = if holder.is_some() { !is_paused } else { awaits_proof(&history, now) };
+        if must_record {
+            let (plan, ports) = self.open_journal_of_cure(now, by).await?;
+            release_balancing(holder.map(Past::ledger), plan, &ports, now).await.map_err(failure)?;
+            has_restored |= holder.is_some();
         }
         Ok(has_restored)
     }
 
     /// A journal that cannot be read must not hold the cure back.
-    pub(super) async fn recent_history_in(&self, now: &Observation) -> History {
+    pub(crate) async fn recent_history_in(&self, now: &Observation) -> History {
         let history = self.recent_history().await.unwrap_or_default();
         now.cluster_id.known().map(|id| history.only(id)).unwrap_or_default()
     }
 
     /// The lock's last holder may have lost its power during an action, whose deadline the cure must not wait for.
-    pub(super) async fn with_lock_of_cure<T>(
+    pub(crate) async fn with_lock_of_cure<T>(
         &self,
         work: impl AsyncFnOnce() -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -100,15 +113,25 @@ impl Cluster {
         result
     }
 
-    pub(super) async fn open_journal_of_cure(&self, now: &Observation) -> Result<(Plan, Ports), Error> {
+    pub(crate) async fn open_journal_of_cure(
+        &self,
+        now: &Observation,
+        by: &str,
+    ) -> Result<(Plan, Ports), Error> {
         let plan = plan_nothing(now, &self.empty_request(), self.policy());
         let plan =
             plan.map_err(|why| Error::unreadable(PortErrorKind::Unreachable, format!("unknown: {why}")))?;
 
-        let (_, journal) =
-            self.create_journal(&plan.clone().into(), self.ports().clock.now(), &operator()).await?;
+        let (_, journal) = self.create_journal(&plan.clone().into(), self.ports().clock.now(), by).await?;
         Ok((plan, Ports { journal, ..self.ports_of(now) }))
     }
+}
+
+/// Returns `true` if a journal has a finding that only the record of a proof ends, although no setting is held for it.
+fn awaits_proof(history: &History, now: &Observation) -> bool {
+    let has_crash = !history.standing_crashes(Some(now), Timestamp::MIN).is_empty();
+    let is_inherited = history.last_balancing_holder().is_some_and(|holder| !holder.state().has_ended());
+    (has_crash || history.last_short_finding().is_some()) && !is_inherited
 }
 
 /// Returns the operation that has stopped, and that holds its data or balancing, or would at its next run.

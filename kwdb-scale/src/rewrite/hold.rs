@@ -12,6 +12,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_core::warning::{Warning, WarningKind};
+use kwdb_scale_local::operator;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{OnProgress, RewriteProgress, refusal};
@@ -87,8 +88,8 @@ impl Cluster {
     }
 
     /// Returns `false` if its run has not ended in time.
-    async fn hold_operation(&self, past: &Past) -> Result<bool, Error> {
-        let run = self.run_again(past, Some(Purpose::Hold), ResumeOptions::default()).await?;
+    async fn hold_operation(&self, past: &Past, by: &str) -> Result<bool, Error> {
+        let run = self.run_again(past, Some(Purpose::Hold), ResumeOptions::default().by(by)).await?;
         if timeout(HOLD_DEADLINE, run.wait()).await.is_ok() {
             return Ok(true);
         }
@@ -96,7 +97,21 @@ impl Cluster {
         Ok(false)
     }
 
-    async fn switch_balancing_off(&self) -> Result<bool, Error> {
+    /// Clears the marks of a resting operation, if KWDB is emptying its nodes.
+    pub(crate) async fn hold_marks_of(
+        &self,
+        past: &Past,
+        observation: &Observation,
+        by: &str,
+    ) -> Result<(), Error> {
+        if needs_hold(past, observation) && has_marks_to_hold(past, observation) {
+            self.hold_operation(past, by).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if it was off already.
+    pub(crate) async fn switch_balancing_off(&self, by: &str) -> Result<bool, Error> {
         self.with_lock_of_cure(async || {
             // An operation may have done it since the last observation.
             let now = self.observe().await?;
@@ -104,7 +119,7 @@ impl Cluster {
                 return Ok(false);
             }
 
-            let (plan, ports) = self.open_journal_of_cure(&now).await?;
+            let (plan, ports) = self.open_journal_of_cure(&now, by).await?;
             let result = hold_balancing(plan, &ports, &now).await;
             result.map(|()| true).map_err(|error| Error::port(format!("switching {TS_REBALANCE} off"), error))
         })
@@ -133,7 +148,7 @@ impl Holding<'_> {
             return Ok(round);
         }
 
-        if is_balancing_on(observation) && cluster.switch_balancing_off().await? {
+        if is_balancing_on(observation) && cluster.switch_balancing_off(&operator()).await? {
             self.say(RewriteProgress::Held(format!("{TS_REBALANCE} is false until all replicas are equal")));
         }
 
@@ -169,7 +184,7 @@ impl Holding<'_> {
         }
 
         // The process that has the lock may have lost its power too.
-        match cluster.hold_operation(past).await {
+        match cluster.hold_operation(past, &operator()).await {
             Err(Error::Busy(_)) => {
                 return Ok(Some(Round::Waits(refusal(Obstacle {
                     check: "rewrite-lock",
@@ -223,10 +238,14 @@ fn needs_hold(past: &Past, observation: &Observation) -> bool {
         return false;
     }
 
+    let is_held = ledger.why_data_is_held().is_some() && past.state() != State::Interrupted;
+    !is_held || has_marks_to_hold(past, observation)
+}
+
+fn has_marks_to_hold(past: &Past, observation: &Observation) -> bool {
     let is_marked =
         |id| observation.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(true));
-    let is_held = ledger.why_data_is_held().is_some() && past.state() != State::Interrupted;
-    !is_held || ledger.marks_to_hold(observation).iter().any(is_marked)
+    past.ledger().marks_to_hold(observation).iter().any(is_marked)
 }
 
 fn is_balancing_on(observation: &Observation) -> bool {

@@ -351,7 +351,7 @@ async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
     recorder.blocked.notified().await;
 
     // The pause arrives while the hook of n3 blocks.
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     tokio::task::yield_now().await;
     recorder.release.notify_one();
 
@@ -368,8 +368,8 @@ async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
 
     // The hook would work now, if the pause ran it.
     recorder.clear_faults();
-    let paused = cluster.suspend(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
-    assert_eq!(paused.reason(), Some(StopReason::Suspended));
+    cluster.operation(newest(&cluster).await.id()).await.unwrap().pause().await.unwrap();
+    assert_eq!(newest(&cluster).await.state(), kwdb_scale::State::Paused);
     assert_eq!(recorder.successful_calls(), "");
     assert!(is_listening(&world, "n4"));
     assert!(is_listening(&world, "n5"));
@@ -385,9 +385,9 @@ async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
 
     start(&cluster, Change::remove(["n5"])).await.wait().await.unwrap();
 
-    // The scale-out had stopped at its `joined` hook. That would still fail, but n5 has left, so the resume
+    // The scale-out had stopped at its `joined` hook. That would still fail, but n5 has left, so the undo
     // neither runs it nor asks a person to.
-    let report = cluster.resume(&scale_out).await.unwrap().wait().await.unwrap().to_string();
+    let report = cluster.operation(scale_out.id()).await.unwrap().undo().await.unwrap().to_string();
     assert!(!report.contains("so do its work by hand"), "{report}");
     assert_eq!(recorder.successful_calls(), "leaving n5 (empty), removed n5 (down)");
 }

@@ -82,8 +82,7 @@ async fn instance_can_pause_the_operation_of_another() {
     assert!(site.is_n6_marked());
 
     // A pause recommissions the leaving node, so that its data stops moving.
-    let history = site.second.history().await.unwrap();
-    site.second.suspend_running(history.get(&operation.id()).unwrap()).await.unwrap();
+    site.second.operation(&operation.id()).await.unwrap().pause().await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert!(!site.is_n6_marked());
 }

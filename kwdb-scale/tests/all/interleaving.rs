@@ -110,7 +110,7 @@ async fn resumed_operation_completes_after_a_dead_member_was_removed() {
 async fn paused_scale_in(cluster: &Cluster, node: &str) -> Past {
     let plan = cluster.plan_within(Change::remove([node]), PATIENCE).await.unwrap();
     let operation = cluster.start(plan).await.unwrap();
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     operation.wait().await.unwrap_err();
     newest(cluster).await
 }
@@ -226,7 +226,14 @@ async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
     let until_seen_live = Duration::from_secs(30);
     world.advance(until_seen_live);
 
-    let undone = Cluster::simulated(&world).undo(&past).await.unwrap().wait().await.unwrap().to_string();
+    let undone = Cluster::simulated(&world)
+        .undo_with(&past, Default::default())
+        .await
+        .unwrap()
+        .wait()
+        .await
+        .unwrap()
+        .to_string();
     assert!(undone.contains("n5 (node 5) is running again"), "{undone}");
     assert!(!undone.contains("no node was marked"), "{undone}");
 }

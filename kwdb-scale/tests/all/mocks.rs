@@ -9,6 +9,7 @@ async fn mocked_store_can_fail_after_it_has_given_the_lock() {
     let mut store = MockSharedStore::new();
     // The store is empty and idle.
     store.expect_list().returning(|| Ok(Vec::new()));
+    store.expect_note().returning(|_| Ok(String::new()));
     store.expect_is_running().returning(|| Ok(false));
     store.expect_events().returning(|_| Ok(Vec::new()));
 

@@ -368,7 +368,7 @@ async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
     cluster.simulate_crash().await;
 
     let interrupted = cluster.unfinished().await.unwrap().remove(0);
-    interrupted.undo().await.unwrap().wait().await.unwrap();
+    cluster.operation(interrupted.past().id()).await.unwrap().undo().await.unwrap();
     assert!(!is_marked(&world.cluster(), NodeId(4)));
 }
 

@@ -334,12 +334,22 @@ async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
 struct Counting {
     inner: MemJournals,
     opened: Mutex<usize>,
+    /// The number of the newest journals that someone has deleted.
+    deleted: Mutex<usize>,
 }
 
 #[async_trait]
 impl Journals for Counting {
     async fn list(&self) -> Result<Vec<String>, PortError> {
-        self.inner.list().await
+        let mut ids = self.inner.list().await?;
+        ids.sort();
+        ids.truncate(ids.len() - *self.deleted.lock().unwrap());
+        Ok(ids)
+    }
+
+    async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
+        let mut ids = self.list().await?;
+        Ok(ids.split_off(ids.len().saturating_sub(count)))
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
@@ -363,6 +373,26 @@ async fn status_reads_a_finished_journal_only_once() {
     assert_eq!(*journals.opened.lock().unwrap(), opened);
 }
 
+#[tokio::test]
+async fn handle_forgets_the_operations_that_are_no_longer_recent() {
+    const OPERATIONS: usize = 25;
+
+    let journals = Arc::new(Counting::default());
+    let cluster =
+        ClusterBuilder::simulated(&World::started(4)).journals(journals.clone()).build().await.unwrap();
+    for _ in 0..OPERATIONS {
+        let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+        cluster.start(plan).await.unwrap().undo().await.unwrap();
+        cluster.recent_history().await.unwrap();
+    }
+
+    *journals.deleted.lock().unwrap() = OPERATIONS - 1;
+    *journals.opened.lock().unwrap() = 0;
+
+    assert_eq!(cluster.recent_history().await.unwrap().operations().count(), 1);
+    assert_ne!(*journals.opened.lock().unwrap(), 0, "the oldest one was still in memory");
+}
+
 /// Two instances of a service share a lock. Events and requests to pause would need a shared store.
 #[tokio::test]
 async fn instance_without_a_shared_store_cannot_follow_or_pause_the_operation_of_another() {
@@ -377,5 +407,6 @@ async fn instance_without_a_shared_store_cannot_follow_or_pause_the_operation_of
 
     assert!(cluster.follow().await.unwrap_err().to_string().contains("another machine"));
     assert!(cluster.status().await.unwrap().unknown.iter().any(|line| line.contains("another machine")));
-    assert!(cluster.suspend_running(&past).await.is_err());
+    let refused = cluster.operation(past.id()).await.unwrap().pause().await.unwrap_err();
+    assert!(refused.to_string().contains("another machine"), "{refused}");
 }

@@ -148,7 +148,7 @@ async fn job_of_an_unknown_type_is_a_risk_only_on_a_node_that_stops() {
     world.cluster().run_job_on(job, NodeId(4));
     let stopped = operation.wait().await.unwrap_err();
     assert!(stopped.to_string().contains("--accept jobs-unknown"), "{stopped}");
-    cluster.unfinished().await.unwrap().remove(0).undo().await.unwrap().wait().await.unwrap();
+    operation.undo().await.unwrap();
     world.advance(PATIENCE);
 
     let finding = refusal_by("jobs-unknown", cluster.plan_within(Change::remove(["n4"]), PATIENCE).await);

@@ -35,7 +35,7 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
         cluster.recommission(&[NodeId(4)]).await.unwrap();
         let resumed = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
         assert!(resumed.wait().await.is_err(), "{events_before_crash}");
-        cluster.unfinished().await.unwrap().remove(0).undo().await.unwrap().wait().await.unwrap();
+        resumed.undo().await.unwrap();
 
         assert_eq!(class_of_n4(&cluster).await, NodeClass::Member, "{events_before_crash}");
         crashes_while_marked += 1;

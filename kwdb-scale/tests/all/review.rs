@@ -163,7 +163,7 @@ async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
     cluster.recommission(&[world.node_on("n4").unwrap()]).await.unwrap();
     interrupted(&world, Change::remove(["n4"]), After::Mark).await;
 
-    let error = cluster.undo(&older).await.unwrap_err();
+    let error = cluster.undo_with(&older, Default::default()).await.unwrap_err();
     assert!(matches!(error, Error::Port { .. }), "{error}");
     assert_eq!(error.reason(), Some(ErrorReason::UndoRefused));
 }
@@ -194,7 +194,7 @@ async fn undo_is_refused_if_a_newer_operation_runs_just_before_it_gets_the_lock(
         let lock = LockAfterRivalMarksN4 { inner: ports.lock, world: world.clone() };
         Ports { lock: Arc::new(lock), ..ports }
     });
-    let error = builder.build().await.unwrap().undo(&older).await.unwrap_err();
+    let error = builder.build().await.unwrap().undo_with(&older, Default::default()).await.unwrap_err();
     assert_eq!(error.reason(), Some(ErrorReason::UndoRefused));
 }
 
@@ -243,7 +243,10 @@ async fn unreadable_journal_fails_with_journal_damaged() {
     journals.is_broken.store(true, Ordering::Relaxed);
 
     assert_eq!(cluster.unfinished().await.unwrap_err().reason(), Some(ErrorReason::JournalDamaged));
-    assert_eq!(cluster.undo(&past).await.unwrap_err().reason(), Some(ErrorReason::JournalDamaged));
+    assert_eq!(
+        cluster.undo_with(&past, Default::default()).await.unwrap_err().reason(),
+        Some(ErrorReason::JournalDamaged)
+    );
 }
 
 #[tokio::test]

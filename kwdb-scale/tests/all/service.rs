@@ -11,8 +11,8 @@ use kwdb_scale::core::ports::{
 };
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{
-    Change, Cluster, ClusterBuilder, ClusterSpec, Cure, Error, Finding, HostName, HostSpec, NodeId,
-    ResumeOptions, Severity, SpecError, State, StopReason, async_trait,
+    Change, Cluster, ClusterBuilder, ClusterSpec, Cure, Error, ErrorReason, Finding, HostName, HostSpec,
+    NodeId, ResumeOptions, Severity, SpecError, State, StopReason, async_trait,
 };
 use serde_json::json;
 use tracing::Instrument as _;
@@ -332,7 +332,7 @@ async fn causes_of_an_undo_that_cannot_get_the_lock_can_be_downcast() {
 
     let stopped = operation.undo().await.unwrap_err();
 
-    assert!(matches!(cause(&stopped), Some(Error::Busy(_))), "{stopped}");
+    assert_eq!(cause(&stopped).and_then(Error::reason), Some(ErrorReason::Pending), "{stopped}");
     assert!(cause::<PortError>(&stopped).is_some());
 }
 

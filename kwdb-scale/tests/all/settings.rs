@@ -122,7 +122,7 @@ async fn switch_balancing_off_by_a_pause() -> (World, Cluster, String) {
         cluster.start(cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap()).await.unwrap();
 
     // A pause switches balancing off, by raising KWDB's threshold for it.
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     operation.wait().await.unwrap_err();
     (world, cluster, operation.id())
 }

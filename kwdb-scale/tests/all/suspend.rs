@@ -115,7 +115,7 @@ async fn undo_reverts_a_suspended_scale_in() {
     let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
     assert_nothing_moves(&world);
 
-    cluster.undo(&past).await.unwrap().wait().await.unwrap();
+    cluster.undo_with(&past, Default::default()).await.unwrap().wait().await.unwrap();
 
     assert_eq!(rate_and_balance_settings(&world), before);
     assert!(cluster.observe().await.unwrap().members().contains(&N6));
@@ -192,7 +192,10 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
         let repair = cluster.start(plan).await.unwrap();
 
         // A repair is urgent, so not even a new request to pause holds it up.
-        assert_eq!(repair.suspend().unwrap_err().reason(), Some(ErrorReason::CannotPause));
+        assert_eq!(
+            repair.suspend_at(jiff::Timestamp::MIN).unwrap_err().reason(),
+            Some(ErrorReason::CannotPause)
+        );
         repair.wait().await.unwrap();
 
         // The scale-in is undone, and n7 has taken the dead node's place.
@@ -317,7 +320,7 @@ async fn stopped_removal_of_n4() -> (World, Cluster) {
 #[tokio::test]
 async fn accepted_undo_survives_a_crash() {
     let (world, cluster) = stopped_removal_of_n4().await;
-    cluster.undo(&newest(&cluster).await).await.unwrap();
+    cluster.undo_with(&newest(&cluster).await, Default::default()).await.unwrap();
     cluster.simulate_crash().await;
 
     let past = newest(&cluster).await;
@@ -332,7 +335,14 @@ async fn accepted_undo_survives_a_crash() {
 #[tokio::test]
 async fn accepted_pause_survives_a_crash() {
     let (world, cluster) = stopped_removal_of_n4().await;
-    cluster.suspend(&newest(&cluster).await).await.unwrap();
+    cluster
+        .operation(newest(&cluster).await.id())
+        .await
+        .unwrap()
+        .pause_at(jiff::Timestamp::MIN)
+        .await
+        .unwrap();
+    cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
     cluster.simulate_crash().await;
 
     let past = newest(&cluster).await;
@@ -345,17 +355,15 @@ async fn accepted_pause_survives_a_crash() {
 }
 
 #[tokio::test]
-async fn suspend_running_returns_when_the_journal_has_the_request() {
+async fn pause_of_a_running_operation_is_stored_when_its_call_returns() {
     let cluster = Cluster::simulated(&six_members());
-    let _operation = start_emptying_n6(&cluster).await;
+    let operation = start_emptying_n6(&cluster).await;
 
-    cluster.suspend_running(&newest(&cluster).await).await.unwrap();
+    operation.pause_at(jiff::Timestamp::MIN).await.unwrap();
     cluster.simulate_crash().await;
 
-    let past = newest(&cluster).await;
-
-    // The pause may or may not have finished before the crash.
-    assert!(past.ledger().is_suspending() || past.state() == State::Paused, "{past}");
+    let stopped = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::Suspended), "{stopped}");
 }
 
 /// A pause normally recommissions the leaving node. If that node has no replica left, and the operation is
@@ -394,7 +402,8 @@ async fn request_for_an_ended_operation_does_not_pause_the_running_one() {
 
     let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
     let running = cluster.start(plan).await.unwrap();
-    cluster.suspend_running(&ended).await.unwrap();
+    let error = cluster.operation(ended.id()).await.unwrap().pause().await.unwrap_err();
+    assert!(matches!(error, Error::Ended(_)), "{error}");
     running.wait().await.expect("the running operation finishes without a pause");
 }
 
@@ -433,7 +442,7 @@ async fn listed_operation_must_be_listed_again_after_a_person_has_suspended_it()
     let listed = cluster.unfinished().await.unwrap().remove(0);
 
     let operation = listed.clone().resume().await.unwrap();
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     operation.wait().await.unwrap_err();
 
     assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
@@ -471,7 +480,7 @@ impl OperationLock for PausesWhenRead {
     }
 
     async fn holder(&self) -> Result<Option<String>, PortError> {
-        self.0.suspend().unwrap();
+        self.0.suspend_at(jiff::Timestamp::MIN).unwrap();
         self.0.wait().await.unwrap_err();
         Ok(None)
     }
@@ -515,6 +524,6 @@ async fn undo_leaves_a_setting_that_a_newer_operation_has_changed_for_good() {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
     // The newer scale-out has switched balancing off for good, so undoing the older one must leave it off.
-    cluster.undo(&older).await.unwrap().wait().await.unwrap();
+    cluster.undo_with(&older, Default::default()).await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().setting(TS_REBALANCE), Some("false"));
 }

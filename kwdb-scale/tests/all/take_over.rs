@@ -189,7 +189,7 @@ async fn undo_of_a_paused_take_over_reports_that_the_mark_has_been_removed() {
     until_replicas_move(&operation).await;
 
     // A pause removes the mark, so that no data moves.
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
 
     let undone = operation.undo().await.unwrap().to_string();

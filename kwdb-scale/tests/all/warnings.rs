@@ -150,7 +150,7 @@ async fn planned_repair() -> (Cluster, kwdb_scale::Plan) {
 async fn plan_of_a_repair_says_that_it_cannot_be_paused() {
     let (_, plan) = planned_repair().await;
 
-    assert_eq!(kwdb_scale::Operation::may_suspend(&plan).unwrap_err().to_json()["reason"], "cannot_pause");
+    assert_eq!(kwdb_scale::Operation::may_pause(&plan).unwrap_err().to_json()["reason"], "cannot_pause");
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn recommission_of_all_leaving_nodes_undoes_the_operation() {
     let result = Recommission::plan(&cluster, ["n1", "n4", "n5"]).await.unwrap().run().await.unwrap();
     assert_eq!(result.recommissioned, [NodeId(4), NodeId(5)]);
     assert_eq!(result.not_marked, [NodeId(1)]);
-    assert_eq!(newest(&cluster).await.state(), State::Undone);
+    assert_eq!(newest(&cluster).await.state(), kwdb_scale::State::Undone);
 }
 
 async fn unreachable_insecure_cluster_with_credentials(dir: &Path) -> Cluster {
@@ -275,7 +275,7 @@ async fn pause_is_missed_if_the_leaving_node_cannot_be_recommissioned() {
 
     // A pause would have to recommission n5 too. It does not try, so the operation stops without being
     // paused.
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     let stopped = operation.wait().await.unwrap_err();
 
     // `GateClosed` means that the cluster does not meet the conditions for continuing.

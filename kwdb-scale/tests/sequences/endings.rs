@@ -45,7 +45,11 @@ impl Probe {
     /// Checks the nodes that an ending or a status lists as marked.
     pub(crate) fn check_outlook(&self, journal: &str, outlook: &Outlook) {
         let Some((id, operation)) = self.record().last_writer() else { return };
-        if id.journal != journal || outlook.why.is_none() {
+        let has_ended = match &operation.ledger.ended {
+            Some(kwdb_scale::End::Stopped(stopped)) => stopped.reason.is_final(),
+            end => end.is_some(),
+        };
+        if id.journal != journal || has_ended {
             return;
         }
 

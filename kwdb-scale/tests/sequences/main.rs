@@ -41,13 +41,17 @@
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
 //! `controller/` holds two replicas of a controller to the same invariants, and to its own rules. `year/`
-//! judges a controller by what becomes of a site in a year.
+//! judges a controller by what becomes of a site in a year. `supervisors.rs` runs `supervise` in two instances:
+//!
+//! 25. Nothing resumes against a person's last request, and that request is carried out.
+//! 26. The open pages equal the causes.
 //!
 //! A seed repeats its run, because each run has one thread and paused time. To choose the seeds:
 //!
 //! ```sh
 //! KWDB_SCALE_SEEDS=0..1000 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored random_sequences
 //! KWDB_SCALE_SEEDS=0..1000 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored controllers
+//! KWDB_SCALE_SEEDS=0..1000 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored supervisors
 //! KWDB_SCALE_SEEDS=0..200 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored year
 //! ```
 //!
@@ -89,6 +93,7 @@ mod runner;
 mod scene;
 mod settings;
 mod store;
+mod supervisors;
 mod timing;
 mod wipes;
 mod year;
@@ -150,6 +155,13 @@ fn random_sequences_keep_the_invariants() {
 #[ignore = "slow"]
 fn controllers_keep_the_invariants_and_their_rules() {
     assert_seeds_pass(Case::Controller, &DEFAULT_CONTROLLER_SEEDS);
+}
+
+/// Each seed runs `supervise` in two instances, among restarts, outages, power cuts and a person's requests.
+#[test]
+#[ignore = "slow"]
+fn supervisors_obey_requests_and_page_for_causes() {
+    assert_seeds_pass(Case::Supervisors, &Vec::from_iter(0..12));
 }
 
 /// Each seed simulates a year of patches, deploys and incidents at a site that a controller looks after.

@@ -78,7 +78,7 @@ impl Scene {
         let before = self.unfinished_states(operator).await;
         let cluster = self.cluster(operator);
         let end = self.run(operator, None, cluster.start(order.clone()), course).await?;
-        if has_key && end.is_some() {
+        if has_key && end.as_ref().is_some_and(|end| !is_refusal(end)) {
             self.repeat_start(operator, order).await?;
         }
 
@@ -135,8 +135,8 @@ impl Scene {
                 Command::ResumeAccepting(risk) => {
                     cluster.resume_with(past, ResumeOptions::default().accept(risk)).await
                 }
-                Command::Undo => cluster.undo(past).await,
-                Command::Pause => cluster.suspend(past).await,
+                Command::Undo => cluster.undo_with(past, Default::default()).await,
+                Command::Pause => begin_pause(&cluster, past).await,
             }
         };
         self.run(operator, Some((past, command)), call, course).await.map(drop)
@@ -366,7 +366,7 @@ impl Scene {
                 drop(tokio::join!(biased; operation.shutdown(), stop));
             }
             Interruption::PauseRequest => {
-                if operation.suspend().is_ok() {
+                if operation.suspend_at(jiff::Timestamp::MIN).is_ok() {
                     self.hold(&operation.id(), hold);
                 }
             }
@@ -404,6 +404,11 @@ impl Scene {
                 }
                 End::Undone(proof.lines().to_vec())
             }
+            // The call does not wait for a cluster that is silent.
+            Err(stopped) if stopped.error().is_some() => match operation.wait().await {
+                Ok(proof) => End::Done(proof.lines().to_vec()),
+                Err(stopped) => stopped.end().clone(),
+            },
             Err(stopped) => stopped.end().clone(),
         }
     }
@@ -443,6 +448,18 @@ impl Scene {
             None => return,
         };
         self.probe.note(format_args!("  {line}"));
+    }
+}
+
+/// Returns the run that carries a pause out, as `kwscale pause` does.
+async fn begin_pause(cluster: &Cluster, past: &Past) -> Result<Operation, Error> {
+    let operation = cluster.operation(past.id()).await?;
+    operation.pause_at(jiff::Timestamp::MIN).await?;
+
+    let resting = cluster.unfinished().await?.into_iter().find(|left| left.past().id() == past.id());
+    match resting.filter(|left| left.state() != State::Paused) {
+        Some(left) => left.resume().await,
+        None => Ok(operation),
     }
 }
 

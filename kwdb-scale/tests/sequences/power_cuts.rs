@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::NodeId;
 use kwdb_scale::core::journal::{Ledger, Record};
 use kwdb_scale::core::policy::TS_REBALANCE;
-use kwdb_scale::core::rows::{Query, RangeRow, Rows};
+use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::RangeId;
 
 use crate::nodes::Node;
@@ -138,7 +138,7 @@ impl Probe {
         let Some(Rows::Ranges(ranges)) = self.ask_any_node(&Query::Ranges) else { return Vec::new() };
         ranges
             .iter()
-            .filter(|range| range.is_series() && is_wanted(range))
+            .filter(|range| range.kind == RangeKind::TimeSeries && is_wanted(range))
             .map(|range| range.range_id)
             .collect()
     }

@@ -11,7 +11,7 @@ use crate::generator::Generator;
 use crate::outcomes::Outcome;
 use crate::rest::come_to_rest;
 use crate::scene::Scene;
-use crate::{Checked, controller, year};
+use crate::{Checked, controller, supervisors, year};
 
 pub(crate) enum Case {
     Random(u64),
@@ -20,6 +20,8 @@ pub(crate) enum Case {
     Controller(u64),
     /// A site with a controller lives through the year of this seed.
     Year(u64),
+    /// Two supervisors live through the events of this seed.
+    Supervisors(u64),
 }
 
 /// Makes a case of each function, with that function's name.
@@ -102,6 +104,11 @@ pub(crate) fn run(case: Case) -> Report {
         Case::Year(seed) => run_phases(format!("year_{seed}"), year::choose_setup(seed), async |scene| {
             Box::pin(year::simulate(scene)).await
         }),
+        Case::Supervisors(seed) => {
+            run_phases(format!("supervisors_{seed}"), supervisors::choose_setup(seed), async |scene| {
+                Box::pin(supervisors::simulate(scene)).await
+            })
+        }
         Case::Random(seed) => {
             let mut generator = Generator::new(seed);
             run_phases(format!("seed_{seed}"), generator.choose_setup(), async |scene| {

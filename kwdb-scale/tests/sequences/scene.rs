@@ -138,7 +138,7 @@ impl Scene {
         let builder = if self.setup.has(Feature::SharedStore) {
             builder.store(self.stores[operator as usize].clone())
         } else {
-            builder.journals(watched_journals(&self.probe, operator))
+            builder.journals(watched_journals(&self.probe, operator)).notes(Arc::new(self.world.notes()))
         };
         builder.build().await.unwrap()
     }

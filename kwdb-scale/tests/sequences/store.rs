@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, SharedStore};
+use kwdb_scale::core::ports::{Journal, Journals, LockGuard, Notes, OperationLock, PortError, SharedStore};
 use kwdb_scale::sim::MemStore;
 use kwdb_scale::{End, Operation, StopReason, async_trait};
 
@@ -106,12 +106,15 @@ impl SharedStore for WatchedStore {
     async fn is_running(&self) -> Result<bool, PortError> {
         self.inner.is_running().await
     }
+}
 
-    async fn request_pause(&self) -> Result<(), PortError> {
-        self.inner.request_pause().await
+#[async_trait]
+impl Notes for WatchedStore {
+    async fn note(&self, name: &str) -> Result<String, PortError> {
+        self.inner.note(name).await
     }
 
-    async fn is_pause_requested(&self) -> Result<bool, PortError> {
-        self.inner.is_pause_requested().await
+    async fn replace_note(&self, name: &str, old: &str, new: &str) -> Result<bool, PortError> {
+        self.inner.replace_note(name, old, new).await
     }
 }

@@ -3,8 +3,7 @@
 use clap::Parser as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use kwdb_scale::Address;
-use kwdb_scale::core::kwbase::quote::quote;
-use kwdb_scale::core::topology::PORT;
+use kwdb_scale::parts::{PORT, quote};
 
 use super::{Cli, Command};
 use crate::terminal::terminal_size;

@@ -6,10 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
-use kwdb_scale::core::assess::NotAcceptable;
-use kwdb_scale::core::kwbase::quote::quote;
-use kwdb_scale::core::request::Goal;
-use kwdb_scale::core::words::parse_duration;
+use kwdb_scale::parts::{Goal, NotAcceptable, parse_duration, quote};
 use kwdb_scale::{
     Certificates, Change, Finish, HostName, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
     Risk, ShortReplicas, Streams,

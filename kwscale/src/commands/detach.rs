@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kwdb_scale::core::host_facts::logout::{self, Logout};
+use kwdb_scale::parts::{Logout, logout};
 use kwdb_scale::{Cluster, Snapshot};
 use rustix::process::{Pid, Signal, kill_process, setsid};
 use tokio::signal::unix::{SignalKind, signal};

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use kwdb_scale::core::fact::Fact;
-use kwdb_scale::core::ports::HostFacts;
+use kwdb_scale::parts::{Fact, HostFacts};
 use kwdb_scale::{Cluster, HostName};
 use serde::Serialize;
 

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
-use kwdb_scale::core::ports::PortErrorKind;
+use kwdb_scale::parts::PortErrorKind;
 use kwdb_scale::{Cluster, ClusterSpec, Error};
 
 use super::output_file::{must_have_directory, temporary_in};

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use kwdb_scale::{End, Event, Events, Operation, Past, Progress, State, StopReason};
+use jiff::Timestamp;
+use kwdb_scale::{
+    Cluster, End, Error, ErrorReason, Event, Events, Operation, Past, Progress, State, StopReason,
+};
 
 use super::running;
 use crate::cli::{Global, PauseArgs};
@@ -11,6 +14,8 @@ use crate::open::{directory_of, open_with, operation_of, prepare_journal_dir};
 use crate::screen::operations::Overview;
 use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
+
+const NEXT_RUN: &str = "a service that supervises the cluster carries it out, and otherwise pause again";
 
 /// A successful pause exits with 0.
 pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
@@ -22,7 +27,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
 
     let past = find_operation_to_pause(&overview.survey, args.journal.as_deref())?.clone();
     let plan = &past.ledger().plan;
-    Operation::may_suspend(plan)?;
+    Operation::may_pause(plan)?;
 
     // In some plans, data moves even during a pause. For example, ranges that have dropped replicas copy them
     // back once the marks are cleared.
@@ -35,13 +40,21 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         }
     }
 
-    // A running operation is paused by its own process. Any other is taken up here, only to pause it.
+    let operation = cluster.operation(past.id()).await?;
     if past.state() == State::Running {
-        pause_running(ui, &cluster.operation(past.id()).await?).await?;
-    } else {
+        pause_running(ui, &operation).await?;
+    } else if past.state() != State::Paused {
         prepare_journal_dir(&cluster, global, journal)?;
-        let operation = cluster.suspend(&past).await?;
-        running::run(ui, global, &operation, args.journal.as_deref(), None, None).await?;
+        operation.pause_at(Timestamp::MIN).await?;
+        let run = take_up(&cluster, past.id()).await.map_err(|error| {
+            Failure::new(
+                Exit::Stopped,
+                format!("the pause is stored, but data may still be moving: {error}; {NEXT_RUN}"),
+            )
+        })?;
+        if let Some(run) = run {
+            running::run(ui, global, &run, args.journal.as_deref(), None, None).await?;
+        }
     }
 
     // Read the journal again, to report how the pause has ended.
@@ -56,9 +69,18 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
 
     Ok(match &past.ledger().ended {
         Some(End::Stopped(stopped)) if stopped.reason == StopReason::Suspended => Exit::Done,
-        Some(end) => crate::screen::outcome::exit_of_operation(past.ledger(), end),
+        Some(end) => crate::screen::outcome::exit_of(end, past.needs_person()),
         None => Exit::Stopped,
     })
+}
+
+/// Begins the run that carries a stored pause out, unless a service has been faster.
+async fn take_up(cluster: &Cluster, id: &str) -> Result<Option<Operation>, Error> {
+    let resting = cluster.unfinished().await?.into_iter().find(|left| left.past().id() == id);
+    match resting.filter(|left| left.state() != State::Paused) {
+        Some(left) => left.resume().await.map(Some),
+        None => cluster.operation(id).await?.pause().await.map(|()| None),
+    }
 }
 
 /// Returns the operation that `--journal` names, or else the running one, or else the newest if it is
@@ -95,6 +117,12 @@ async fn pause_running(ui: &Ui, operation: &Operation) -> Result<(), Failure> {
 
     // If it has come to another end, the caller reports that.
     match paused {
+        Err(error)
+            if error.reason() == Some(ErrorReason::Pending)
+                && operation.past().await?.ledger().ended.is_none() =>
+        {
+            Err(Failure::new(Exit::Stopped, format!("{error}; {NEXT_RUN}")))
+        }
         Err(error) if matches!(operation.past().await?.state(), State::Running | State::Interrupted) => {
             Err(error.into())
         }

@@ -2,12 +2,8 @@
 
 use std::path::Path;
 
-use kwdb_scale::core::assess::{Choice, Membership, OperationKind, Remedy};
-use kwdb_scale::core::observation::Observation;
-use kwdb_scale::core::plan::PlanError;
-use kwdb_scale::core::topology::PORT;
-use kwdb_scale::core::util::schema::ReadError;
 use kwdb_scale::files::read_text;
+use kwdb_scale::parts::{Choice, Membership, Observation, OperationKind, PORT, PlanError, ReadError, Remedy};
 use kwdb_scale::{Change, Cluster, Cure, Error, Finding, Forecast, HostName, Plan, Review, ReviewRequest};
 use serde::Serialize;
 

@@ -3,10 +3,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use kwdb_scale::core::execute::{Cancel, Ledger};
-use kwdb_scale::core::ports::Journal as _;
 use kwdb_scale::files::{FileJournal, FileLock};
-use kwdb_scale::{Cluster, Cure, History, Obstacle, Past, ResumeOptions, Risk};
+use kwdb_scale::parts::{Cancel, Journal as _, Ledger};
+use kwdb_scale::{Cluster, History, Past, ResumeOptions, Risk};
 
 use super::detach::{detach, leave_terminal};
 use super::running::{must_be_idle, open_with_journals, run_and_report};
@@ -59,7 +58,9 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     say_steps_done(ui, &survey, &past);
     check_until_and_undo(ui, &survey, &past, args)?;
     prepare_journal_dir(&cluster, global, dir)?;
-    must_not_be_superseded(&survey, &past, args)?;
+    if !args.undo && cluster.may_resume(&past).await.is_err() {
+        return Err(Failure::new(Exit::Refused, format!("nothing was done:{}", survey.explain(&past))));
+    }
     warn_of_obstacles(ui, &survey, &past, args);
     if !args.yes && !confirm_resume(ui, &survey, &past, args)? {
         return Err(Failure::other("not confirmed: nothing was done"));
@@ -72,6 +73,10 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     let mut options = ResumeOptions::default().gone(&args.gone);
     for risk in &args.accept {
         options = options.accept(risk);
+    }
+
+    if let Some(until) = args.run.until {
+        options = options.pause_at(until);
     }
 
     // The only value of `--streams` is `ignore`.
@@ -110,6 +115,9 @@ fn say_steps_done(ui: &Ui, survey: &Survey<'_>, past: &Past) {
         past.goal(),
         survey.path(past).display()
     ));
+    for request in history::pending_requests(past) {
+        ui.say(request);
+    }
 }
 
 /// Fails if the operation cannot be paused or undone as requested. Announces the pause of `--until`.
@@ -132,20 +140,6 @@ fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &Resume
         return Err(Failure::new(Exit::Refused, format!("plan {} is not undone: {why}", plan.id)));
     }
     Ok(())
-}
-
-/// Refuses to resume an operation if a newer one has carried out its plan, or has removed a node that it
-/// adds. The resume would report a change that no longer holds.
-fn must_not_be_superseded(survey: &Survey<'_>, past: &Past, args: &ResumeArgs) -> Result<(), Failure> {
-    let outlook = survey.outlook(past);
-    let is_superseded = outlook.obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Superseded));
-    let can_undo = outlook.cures.iter().any(|cure| matches!(cure, Cure::Undo(_)));
-
-    // If the operation cannot be undone, allow the resume, because nothing else can end it.
-    if args.undo || !is_superseded || !can_undo {
-        return Ok(());
-    }
-    Err(Failure::new(Exit::Refused, format!("nothing was done:{}", survey.explain(past))))
 }
 
 /// Warns if the operation cannot be resumed or, with `--undo`, if it cannot be undone completely.

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use kwdb_scale::core::policy::TS_REBALANCE;
+use kwdb_scale::parts::TS_REBALANCE;
 use kwdb_scale::{
     Cluster, CureOptions, Cured, NodeRef, RewriteOutcome, RewriteProgress, Rewritten, RewrittenTable,
     RowStatus,

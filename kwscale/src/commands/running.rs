@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use jiff::Timestamp;
+use kwdb_scale::Error;
 use kwdb_scale::{Cluster, End, Operation, Outlook, StopReason, WarningKind};
 
 use super::watch;
@@ -59,16 +60,15 @@ pub(crate) async fn follow_undo(
     undo: &Operation,
     journal: Option<&Path>,
 ) -> Result<(), Failure> {
-    let (end, outlook) = run(ui, global, undo, journal, None, None).await?;
+    let (end, outlook, exit) = run(ui, global, undo, journal, None, None).await?;
     let End::Stopped(stopped) = &end else { return Ok(()) };
 
     let lines = NextSteps::new(global, journal, &undo.ledger().plan, &outlook).lines();
-    let exit = outcome::exit_of_operation(&undo.ledger(), &end);
     Err(Failure::new(exit, format!("the undo stopped: {}{lines}", stopped.message)))
 }
 
 /// Shows the progress of an operation until it ends. Stops it on Ctrl-C, and pauses it at `until`. Returns
-/// its end and, after a stop, what can be done next.
+/// its end, what can be done next after a stop, and its exit code.
 pub(crate) async fn run(
     ui: &Ui,
     global: &Global,
@@ -76,9 +76,12 @@ pub(crate) async fn run(
     journal: Option<&Path>,
     events: Option<EventsArg>,
     until: Option<Timestamp>,
-) -> Result<(End, Outlook), Failure> {
-    if let Some(until) = until {
-        operation.suspend_at(until)?;
+) -> Result<(End, Outlook, Exit), Failure> {
+    if let Some(until) = until
+        && let Err(error) = operation.pause_at(until).await
+        && !matches!(error, Error::Ended(_))
+    {
+        ui.say(format_args!("warning: --until holds only while this process runs: {error}"));
     }
 
     // The means say whether nodes are controlled through the admin RPC or the command line.
@@ -95,9 +98,13 @@ pub(crate) async fn run(
     match operation.wait().await {
         Ok(proof) => {
             let end = operation.snapshot().end.unwrap_or_else(|| End::Done(proof.lines().to_vec()));
-            Ok((end, Outlook::default()))
+            let exit = outcome::exit_of(&end, proof.needs_person());
+            Ok((end, Outlook::default(), exit))
         }
-        Err(stopped) => Ok((stopped.end().clone(), stopped.outlook().clone())),
+        Err(stopped) => {
+            let exit = outcome::exit_of(stopped.end(), stopped.needs_person());
+            Ok((stopped.end().clone(), stopped.outlook().clone(), exit))
+        }
     }
 }
 
@@ -111,15 +118,14 @@ pub(super) async fn run_and_report(
     given: Option<&Path>,
     args: RunArgs,
 ) -> Result<Exit, Failure> {
-    let (end, outlook) = run(ui, global, &operation, given, args.events, args.until).await?;
-    let exit = outcome::exit_of_operation(&operation.ledger(), &end);
+    let (end, outlook, exit) = run(ui, global, &operation, given, args.events, args.until).await?;
 
     if args.events.is_some() {
         watch::print_exit_event(ui, exit, Some(&operation.snapshot()));
     } else {
         let journal = journals.path(&operation.id());
         let actions = NextSteps::naming(global, given, Some(&journal), &operation.ledger().plan, &outlook);
-        outcome::show(ui, &operation, &end, &journal, &actions)?;
+        outcome::show(ui, &operation, &end, exit, &journal, &actions)?;
     }
 
     if let Some(until) = args.until
@@ -154,7 +160,7 @@ fn watch_signals(
 
     tokio::spawn(async move {
         let first = signals.next().await;
-        if first == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
+        if first == StopSignal::Hangup && plans_pause && operation.suspend_at(Timestamp::MIN).is_ok() {
             ui.say_unless_stalled("pausing now, because the terminal has closed before the time of --until")
                 .await;
         } else {

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use kwdb_scale::core::kwbase::TrySudo;
-use kwdb_scale::core::kwbase::parse::StatusRow;
+use kwdb_scale::parts::{StatusRow, TrySudo};
 use kwdb_scale::{Cluster, Error, HostName, RowStatus, Status};
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use kwdb_scale::Plan;
-use kwdb_scale::core::words::about;
+use kwdb_scale::parts::about;
 
 use crate::cli::RunArgs;
 use crate::failure::Failure;
@@ -12,7 +12,7 @@ use crate::when::clock;
 /// Checks that the plan can be paused, and prints when `--until` will pause it.
 pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failure> {
     let Some(until) = args.until else { return Ok(()) };
-    kwdb_scale::Operation::may_suspend(plan)
+    kwdb_scale::Operation::may_pause(plan)
         .map_err(Failure::from)
         .map_err(|failure| Failure { message: format!("--until: {}", failure.message), ..failure })?;
 

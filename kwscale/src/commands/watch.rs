@@ -1,5 +1,7 @@
 //! `watch`: follows the running operation until it ends. `apply` also uses this module to show events.
 
+use kwdb_scale::End;
+use kwdb_scale::parts::Stopped;
 use kwdb_scale::{Cluster, Event, Events, Progress, Snapshot};
 use serde_json::json;
 
@@ -65,8 +67,12 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     let seen_end = followed.as_ref().and_then(|snapshot| snapshot.end.as_ref());
     let recorded_end = past.and_then(|past| past.ledger().ended.as_ref());
     let exit = match (seen_end.or(recorded_end), past) {
-        (Some(end), Some(past)) => outcome::exit_of_operation(past.ledger(), end),
-        (Some(end), None) => outcome::exit_without_journal(end),
+        (Some(end), Some(past)) => outcome::exit_of(end, past.needs_person()),
+        // Only its reason is known without a journal.
+        (Some(end @ End::Stopped(Stopped { reason, .. })), None) => {
+            outcome::exit_of(end, !reason.is_resumable() && !reason.is_final())
+        }
+        (Some(end), None) => outcome::exit_of(end, false),
         // The operation's process died before it recorded a result.
         (None, _) => Exit::Stopped,
     };

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use kwdb_scale::core::forecast::{DiskUse, Role};
+use kwdb_scale::parts::{DiskUse, Role};
 
 use crate::terminal::text::{cut, safe, width};
 

@@ -1,7 +1,6 @@
 //! The warning about machines that were removed with `--gone`, and must never start again.
 
-use kwdb_scale::core::execute::Ledger;
-use kwdb_scale::core::host_facts::CONTAINER;
+use kwdb_scale::parts::{CONTAINER, Ledger};
 use kwdb_scale::{Cluster, End, HostName, Plan};
 
 use crate::terminal::Ui;

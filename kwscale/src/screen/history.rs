@@ -104,6 +104,20 @@ fn past_tense(asked: Asked) -> &'static str {
     }
 }
 
+/// Returns a line for each stored request that no run has taken up yet.
+pub(crate) fn pending_requests(past: &Past) -> Vec<String> {
+    let describe = |request: Intervention| {
+        let what = if request.asked == Asked::Undo { "an undo" } else { "a pause" };
+        let by = request.by.unwrap_or_default();
+        format!(
+            "{} has asked for {what} at {}, which is not carried out yet",
+            by.escape_debug(),
+            crate::when::clock(request.at)
+        )
+    };
+    past.pending_requests().into_iter().map(describe).collect()
+}
+
 fn state_label(past: &Past) -> &'static str {
     match (past.state(), &past.ledger().ended) {
         (State::Running, _) => "running",

@@ -1,12 +1,9 @@
 //! Renders the facts of a host, for `kwscale hosts`.
 
-use kwdb_scale::core::fact::Fact;
-use kwdb_scale::core::host_facts::{
-    CertificateDirectory, Container, Installed, Limit, Machine, NodeProcess, Space, StoreFacts, Unit,
-    first_names,
+use kwdb_scale::parts::{
+    CertificateDirectory, Container, Fact, HostFacts, Installed, Limit, Machine, NodeProcess, Space,
+    StoreContent, StoreFacts, Unit, first_names, words,
 };
-use kwdb_scale::core::ports::{HostFacts, StoreContent};
-use kwdb_scale::core::words;
 use kwdb_scale::{Address, HostName};
 
 /// The text for one host: labels and values in two aligned columns.

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale::core::observation::{HostMap, Observation};
-use kwdb_scale::core::request::Inventory;
+use kwdb_scale::parts::{HostMap, Inventory, Observation};
 use kwdb_scale::{HostName, NodeId, Plan};
 
 /// The configured host name of each node.

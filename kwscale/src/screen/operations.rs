@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale::core::execute::StreamGap;
+use kwdb_scale::parts::StreamGap;
 use kwdb_scale::{Cluster, History, Past, PastStep, Snapshot, State};
 use serde::Serialize;
 
 use super::history::{describe_result, describe_running, describe_times_and_steps, operations_table};
 use super::next_steps::NextSteps;
-use super::outcome::exit_of_operation;
+use super::outcome::exit_of;
 use super::unfinished::Survey;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
@@ -114,7 +114,7 @@ impl<'a> Overview<'a> {
     pub(crate) fn entry(&self, past: &Past) -> Entry {
         Entry {
             past: past.clone(),
-            exit: past.ledger().ended.as_ref().map(|end| exit_of_operation(past.ledger(), end) as u8),
+            exit: past.ledger().ended.as_ref().map(|end| exit_of(end, past.needs_person()) as u8),
             journal: self.survey.path(past).display().to_string(),
             next: self.actions(past).commands(),
         }
@@ -123,6 +123,9 @@ impl<'a> Overview<'a> {
     /// Describes how an operation ended, followed by lines with the commands that resume or undo it.
     pub(crate) fn text(&self, past: &Past) -> String {
         let mut text = describe_result(past);
+        for request in super::history::pending_requests(past) {
+            text.push_str(&format!("\n  {request}"));
+        }
         if !past.state().has_ended() {
             text.push_str(&self.survey.action_lines(past, self.journal_argument(past).as_deref()));
         }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::core::execute::{Ledger, Stopped};
+use kwdb_scale::parts::{Ledger, Stopped};
 use kwdb_scale::{End, NodeId, Operation, Plan, Snapshot, StopReason, Warning, in_words};
 use serde::Serialize;
 
@@ -45,11 +45,11 @@ pub(crate) fn show(
     ui: &Ui,
     operation: &Operation,
     end: &End,
+    exit: Exit,
     journal: &Path,
     actions: &NextSteps,
 ) -> Result<(), Failure> {
     let ledger = &*operation.ledger();
-    let exit = exit_of_operation(ledger, end);
     let snapshot = operation.snapshot();
     if !ui.json() {
         print_text(ui, ledger, end, actions, &snapshot);
@@ -111,22 +111,13 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-pub(crate) fn exit_of_operation(ledger: &Ledger, end: &End) -> Exit {
+pub(crate) fn exit_of(end: &End, needs_person: bool) -> Exit {
     match end {
-        End::Done(_) if ledger.are_rows_unproven() || !ledger.ended_streams().is_empty() => Exit::NeedsPerson,
-        // A script would resume it, and each further mark can cost live replicas.
-        End::Stopped(_) if ledger.has_guard_given_up() => Exit::NeedsPerson,
-        _ => exit_without_journal(end),
-    }
-}
-
-pub(crate) fn exit_without_journal(end: &End) -> Exit {
-    match end {
+        _ if needs_person => Exit::NeedsPerson,
         End::Done(_) | End::Undone(_) => Exit::Done,
         // The operation was refused or has yielded, so there is nothing to resume.
         End::Stopped(stopped) if stopped.reason.is_final() => Exit::Refused,
-        End::Stopped(stopped) if stopped.reason.is_resumable() => Exit::Stopped,
-        End::Stopped(_) => Exit::NeedsPerson,
+        End::Stopped(_) => Exit::Stopped,
     }
 }
 
@@ -240,7 +231,6 @@ pub(crate) fn stop_causes<'a>(
 
 #[cfg(test)]
 mod tests {
-    use kwdb_scale::core::execute::{Act, ActResult, Record};
     use kwdb_scale::{Cure, Outlook};
 
     use super::*;
@@ -318,45 +308,16 @@ mod tests {
 
     #[test]
     fn maps_each_operation_result_to_its_exit_code() {
-        use StopReason as Why;
-        let ledger = replayed_journal("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let stopped = |reason| {
             End::Stopped(Stopped { reason, message: String::new(), evidence: Vec::new(), next: Vec::new() })
         };
         for (end, exit) in [
             (End::Done(Vec::new()), Exit::Done),
-            (stopped(Why::Refused), Exit::Refused),
-            (stopped(Why::Yielded), Exit::Refused),
-            (stopped(Why::Cancelled), Exit::Stopped),
-            (stopped(Why::Deadline), Exit::Stopped),
-            (stopped(Why::GateClosed), Exit::Stopped),
-            (stopped(Why::Journal), Exit::Stopped),
-            (stopped(Why::Stalled), Exit::NeedsPerson),
-            (stopped(Why::Recommissioned), Exit::NeedsPerson),
-            (stopped(Why::ActFailed), Exit::NeedsPerson),
+            (stopped(StopReason::Refused), Exit::Refused),
+            (stopped(StopReason::Yielded), Exit::Refused),
+            (stopped(StopReason::Deadline), Exit::Stopped),
         ] {
-            assert_eq!(exit_of_operation(&ledger, &end), exit, "{end:?}");
+            assert_eq!([exit_of(&end, false), exit_of(&end, true)], [exit, Exit::NeedsPerson], "{end:?}");
         }
-    }
-
-    fn exit_after_the_guard_has_acted(times: usize) -> Exit {
-        let mut ledger = replayed_journal("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
-        let step = ledger.cursor;
-        let mark = Act::Mark { nodes: vec![NodeId(6)] };
-        let recommission = Act::Recommission { nodes: vec![NodeId(6)] };
-        for act in [mark, recommission].into_iter().cycle().take(2 * times) {
-            ledger.apply(&Record::Intent { step, act }).unwrap();
-            ledger.apply(&Record::Outcome { step, result: ActResult::Done(String::new()) }).unwrap();
-        }
-
-        let end = stop_of(&ledger, StopReason::GateClosed, "n3 has failed", Vec::new());
-        ledger.apply(&Record::Ended { end: end.clone() }).unwrap();
-        exit_of_operation(&ledger, &end)
-    }
-
-    #[test]
-    fn exit_code_invites_no_resume_once_the_guard_has_given_up() {
-        assert_eq!(exit_after_the_guard_has_acted(2), Exit::Stopped);
-        assert_eq!(exit_after_the_guard_has_acted(3), Exit::NeedsPerson);
     }
 }

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kwdb_scale::core::execute::Act;
-use kwdb_scale::core::host_facts::installation::InstallAction;
-use kwdb_scale::core::ports::Means;
+use kwdb_scale::parts::{Act, InstallAction, Means};
 use kwdb_scale::{Event, EventFilter, Events, Plan, Progress};
 
 use crate::terminal::Ui;

@@ -2,12 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale::core::observation::diagnosis::{Adviser, group};
-use kwdb_scale::core::policy::WAL_LEVEL;
-use kwdb_scale::core::policy::{MIN_MEMBERS, is_default};
-use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::core::topology::version::Version;
-use kwdb_scale::core::words::size;
+use kwdb_scale::parts::{Adviser, MIN_MEMBERS, StartMode, Version, WAL_LEVEL, group, is_default, size};
 use kwdb_scale::{NodeClass, NodeId, NodeStatus, RangeStatus, Status};
 
 use super::NO_LABEL;

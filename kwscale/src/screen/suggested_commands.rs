@@ -5,10 +5,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use kwdb_scale::core::assess::{Assessment, Choice, Remedy, Retry};
-use kwdb_scale::core::kwbase::quote::quote;
-use kwdb_scale::core::observation::Observation;
-use kwdb_scale::core::request::Request;
+use kwdb_scale::parts::{Assessment, Choice, Observation, Remedy, Request, Retry, quote};
 use kwdb_scale::{
     Certificates, Change, Cluster, Comparison, Cure, NodeId, OldData, Options, Redistribution, ReviewRequest,
     Severity,

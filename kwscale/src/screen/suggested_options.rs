@@ -1,7 +1,7 @@
 //! The options of `kwscale` for the choices that findings suggest.
 
 use kwdb_scale::Finding;
-use kwdb_scale::core::assess::{Choice, Remedy};
+use kwdb_scale::parts::{Choice, Remedy};
 
 /// Returns the command-line option, or the key of `cluster.toml`, by which a user does what a cure proposes.
 fn option_for(choice: Choice) -> Option<&'static str> {

@@ -2,9 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale::core::execute::Cancel;
-use kwdb_scale::core::observation::Observation;
-use kwdb_scale::core::topology::ClusterId;
+use kwdb_scale::parts::{Cancel, ClusterId, Observation};
 use kwdb_scale::{Cluster, Damaged, End, Error, History, Obstacle, Outlook, Past, State, StopReason};
 
 use super::next_steps::NextSteps;

@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use kwdb_scale::core::execute::Ledger;
-use kwdb_scale::core::plan::Step;
-use kwdb_scale::core::policy::MIN_MEMBERS;
+use kwdb_scale::parts::{Ledger, MIN_MEMBERS, Step};
 use kwdb_scale::{Cure, NodeClass, NodeId, Operation, Past, Plan, Status};
 
 use super::operations::Overview;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kwdb_scale::core::kwbase::quote::quote;
+use kwdb_scale::parts::quote;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {

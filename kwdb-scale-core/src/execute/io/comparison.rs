@@ -6,8 +6,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::comparison::Scope;
-use crate::comparison::{Comparison, EqualRanges};
+use crate::comparison::{Comparison, EqualRanges, Scope};
 use crate::execute::event::Progress;
 use crate::execute::machine::CompareOrder;
 use crate::observe::compare::{Compare, Keeper, Outbox, extrapolate};

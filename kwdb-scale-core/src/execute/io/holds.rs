@@ -3,13 +3,17 @@
 //! The cure keeps no lock, so that a repair never waits for it. Its hold is therefore a journal that has ended at once,
 //! with a plan that has no steps. The caller holds the lock during each call.
 
+use std::collections::BTreeSet;
+
 use super::settings::restore;
+use crate::comparison::{Crash, ShortReplica, describe_loss};
 use crate::journal::{Act, ActResult, End, JournalRecord, Ledger, Purpose, Record, Stopped};
 use crate::observation::Observation;
 use crate::plan::Plan;
 use crate::policy::TS_REBALANCE;
 use crate::ports::{PortError, Ports};
 use crate::rows::{Query, Rows};
+use crate::warning::{Warning, WarningKind};
 
 const PROVEN: &str = "the replicas of all time-series ranges are equal";
 
@@ -34,15 +38,36 @@ pub async fn hold_balancing(plan: Plan, ports: &Ports, obs: &Observation) -> Res
     ports.settings.set(&obs.gateway, TS_REBALANCE, "false").await
 }
 
-/// Restores the balancing of a `holder` that has ended. Records that in the empty journal of `ports`, so that a user who
-/// switches it off later keeps it off.
+/// Records in the empty journal of `ports` what a count between two operations has found.
+pub async fn record_findings(
+    short: &[ShortReplica],
+    crashes: &[Crash],
+    plan: Plan,
+    ports: &Ports,
+) -> Result<(), PortError> {
+    let mut records = vec![Record::Begun { plan: Box::new(plan) }, Record::Admitted];
+    for node in BTreeSet::from_iter(short.iter().map(|replica| replica.node)) {
+        let of_node = Vec::from_iter(short.iter().filter(|replica| replica.node == node).cloned());
+        let warning = Warning::new(WarningKind::ShortReplica, describe_loss(&of_node)).with_node(node);
+        records.push(Record::RowsShort { warning });
+    }
+    records.extend(crashes.iter().map(|crash| Record::CountCrashed { crash: crash.clone() }));
+
+    records.push(Record::Ended { end: End::Done(vec!["the time-series rows need a person".to_owned()]) });
+    append(ports, records).await
+}
+
+/// Records in the empty journal of `ports` that all replicas are equal, and restores the balancing of a `holder` that
+/// has ended. A user who switches it off later then keeps it off.
 pub async fn release_balancing(
-    holder: &Ledger,
+    holder: Option<&Ledger>,
     plan: Plan,
     ports: &Ports,
     obs: &Observation,
 ) -> Result<(), PortError> {
-    if let Some(value) = holder.held_balancing().and_then(|saved| saved.old) {
+    if let Some(holder) = holder
+        && let Some(value) = holder.held_balancing().and_then(|saved| saved.old)
+    {
         restore(holder, &*ports.settings, &obs.gateway, TS_REBALANCE, &value).await?;
     }
 

@@ -14,7 +14,7 @@ pub(in crate::controller) fn crash_alert(known: &KnownCrash) -> Alert {
     Alert::CountCrashed { node: known.crash.node, token: token_of(known) }
 }
 
-fn token_of(known: &KnownCrash) -> String {
+pub(in crate::controller) fn token_of(known: &KnownCrash) -> String {
     format!("count-crashed-{}-{}", known.crash.node.0, known.seen_at.as_second())
 }
 
@@ -89,9 +89,13 @@ impl Situation<'_> {
         match decision {
             // A repair, an undo and the guard of an interrupted run must go on.
             Decision::Resume(id) => self.history.get(id).is_some_and(|past| {
-                let is_at_rest = matches!(past.state(), Some(State::Stopped(_) | State::Paused));
+                let is_at_rest = matches!(past.state(), State::Stopped(_) | State::Paused);
                 let ledger = past.ledger();
-                is_at_rest && !is_repair(past) && ledger.cancel.is_none() && ledger.guarded_marks().is_empty()
+                is_at_rest
+                    && past.due_request(self.now).is_none()
+                    && !is_repair(past)
+                    && ledger.cancel.is_none()
+                    && ledger.guarded_marks().is_empty()
             }),
             Decision::FinishRemoval { .. } => false,
             _ => decision.is_action(),

@@ -9,8 +9,9 @@ use kwdb_scale_core::topology::{HostName, NodeId};
 
 use super::Situation;
 use crate::controller::Alert;
-use crate::controller::limits::{DAY, later};
+use crate::controller::limits::DAY;
 use crate::history::{Past, initiator};
+use crate::supervision::later;
 
 /// Something that a person can hold back, by pausing, stopping or undoing an operation that does it.
 #[derive(Clone, Copy)]

@@ -7,8 +7,8 @@ use kwdb_scale_core::topology::{HostName, NodeId};
 use super::Situation;
 use super::difference::Difference;
 use super::journals::{Task, came_to_nothing, is_by_controller};
-use crate::controller::limits::later;
 use crate::controller::{Alert, Decision, Wait};
+use crate::supervision::later;
 
 impl Situation<'_> {
     /// Returns what brings the cluster closer to the desired members. That is one decision, except that an
@@ -130,7 +130,8 @@ impl Situation<'_> {
     /// Returns the wait before the next addition or removal, if any. The controller waits `between_changes`
     /// after an operation, and a retry delay after its own attempts were refused or have yielded.
     fn wait_before_change(&self) -> Option<Wait> {
-        let effective = self.history.operations().filter(|past| !came_to_nothing(past));
+        let changes = || self.history.operations().filter(|past| !past.is_of_rows());
+        let effective = changes().filter(|past| !came_to_nothing(past));
         if let Some(ended) = effective.map(|past| past.last_record()).max() {
             let wait_ends = later(ended, self.limits.between_changes);
             if self.now < wait_ends {
@@ -140,7 +141,7 @@ impl Situation<'_> {
 
         // The delay runs from the newest failed attempt, and grows with the number of failures in a row.
         let mut failed_attempts =
-            self.history.operations().take_while(|past| is_by_controller(past) && came_to_nothing(past));
+            changes().take_while(|past| is_by_controller(past) && came_to_nothing(past));
         let newest_failure = failed_attempts.next()?;
         let earlier_failures = failed_attempts.count();
         let due = later(newest_failure.last_record(), self.limits.retry_delay(earlier_failures));

@@ -26,10 +26,9 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::rows::StreamRow;
 use kwdb_scale_core::topology::NodeId;
 
-pub(super) use self::crashes::crash_alert;
+pub(super) use self::crashes::{crash_alert, token_of};
 use self::difference::Difference;
 pub(super) use self::fence::Fences;
 pub(super) use self::journals::is_repair;
@@ -37,6 +36,8 @@ pub(super) use self::withdrawal::bad_hosts;
 use super::memory::Memory;
 use super::{Alert, Decision, Desired, Limits, Wait};
 use crate::history::{History, State};
+use crate::supervision::aftermath::Aftermath;
+use crate::supervision::deaths::deaths;
 
 pub(super) struct Situation<'a> {
     /// The time to compare with journals. The memory has a time of its own.
@@ -48,10 +49,7 @@ pub(super) struct Situation<'a> {
     pub(super) desired: &'a Desired,
     pub(super) limits: &'a Limits,
     pub(super) can_fence: bool,
-    /// The state of the balancing that an operation has left off. `None` if it was not read.
-    pub(super) is_balancing_on: Option<bool>,
-    /// `None` unless a repair has run beside streams, and they can be read.
-    pub(super) streams: Option<&'a [StreamRow]>,
+    pub(super) aftermath: &'a Aftermath,
     pub(super) memory: &'a Memory,
 }
 
@@ -68,6 +66,8 @@ pub(super) struct Conclusion {
     /// `true` if a lost node would be repaired now if no operation ran.
     pub(super) is_repair_due: bool,
     pub(super) fences: Fences,
+    /// `true` if nothing goes on that could turn into an alert, or that hides whether one lasts.
+    pub(super) is_calm: bool,
     /// The live members that stand for no desired host, and an emptied node whose machine is silent.
     pub(super) unlisted: BTreeSet<NodeId>,
 }
@@ -90,7 +90,15 @@ pub(super) fn decide(situation: &Situation<'_>) -> Conclusion {
         needs.decisions.iter().map(|needed| situation.unless_it_counts_a_crashed_node(needed.clone()));
     let possible = Vec::from_iter(harmless.map(|decision| situation.delay_if_failed(decision)));
 
+    let is_restless = |decision: &Decision| {
+        decision.is_action() || matches!(decision, Decision::Wait(wait) if *wait != Wait::Budget)
+    };
+
     Conclusion {
+        is_calm: deaths(situation.observation).is_empty()
+            && !needs.is_running
+            && !possible.iter().any(is_restless)
+            && situation.is_aftermath_known(),
         is_repair_due: possible.iter().any(Decision::is_repair),
         decision: if needs.is_running { Decision::Wait(Wait::Running) } else { most_urgent(possible) },
         course: situation.course(),
@@ -132,6 +140,7 @@ pub(super) fn decide_in_part(situation: &Situation<'_>) -> Conclusion {
         members_alert: memory.members_alert.clone(),
         still_failing: memory.failures.iter().filter_map(|failure| failure.action.clone()).collect(),
         is_repair_due: false,
+        is_calm: false,
         fences: Fences::default(),
         unlisted: BTreeSet::new(),
     }

@@ -10,10 +10,12 @@ use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, StartMode};
 
 use super::Situation;
 use super::journals::{Task, fenced_nodes, is_repair};
-use crate::controller::limits::{DAY, later};
-use crate::controller::memory::{Death, deaths, only_death};
+use crate::controller::limits::DAY;
+use crate::controller::memory::only_death;
 use crate::controller::{Alert, Decision, Wait};
 use crate::history::Past;
+use crate::supervision::deaths::{Death, deaths};
+use crate::supervision::later;
 
 /// When the holder of the liveness range dies, healthy nodes cannot renew their records for some seconds.
 const LONGEST_LAPSE: Duration = Duration::from_secs(60);

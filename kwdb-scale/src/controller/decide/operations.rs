@@ -5,11 +5,12 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::journals::is_by_controller;
 use super::{Situation, await_retry};
-use crate::controller::limits::later;
-use crate::controller::memory::deaths;
 use crate::controller::{Alert, Decision, Wait};
-use crate::history::unattended::allow_resume;
+use crate::history::standing::{Attendant, Standing};
 use crate::history::{Past, State};
+use crate::next::Next;
+use crate::supervision::deaths::deaths;
+use crate::supervision::later;
 
 impl Situation<'_> {
     /// Returns a decision for each unfinished operation. Only the newest is resumed; the others wait for
@@ -17,9 +18,10 @@ impl Situation<'_> {
     pub(super) fn decide_on_operations(&self) -> Vec<Decision> {
         let mut decisions = Vec::new();
         for past in self.history.unfinished() {
-            decisions.push(match self.why_left_to_a_person(past) {
+            let standing = self.standing_of(past);
+            decisions.push(match self.why_left_to_a_person(past, &standing) {
                 Some(alert) => Decision::CallPerson(alert),
-                None if decisions.is_empty() => self.resume_when_due(past),
+                None if decisions.is_empty() => self.resume_when_due(past, &standing),
                 None => Decision::Nothing,
             });
         }
@@ -35,49 +37,41 @@ impl Situation<'_> {
         decisions.iter().any(is_ours) || matches!(self.history.newest_unfinished(), Ok(Some(_)))
     }
 
-    /// Returns an alert if the controller must not resume this operation by itself. For example, a person
-    /// holds it, it clears old data, its lost node has returned, or it is a person's and a newer one has run
-    /// since.
-    fn why_left_to_a_person(&self, past: &Past) -> Option<Alert> {
-        let why = past.state().filter(|why| *why != State::Running)?;
-
-        // A person's hold applies only once the operation has come to rest. An undo or a pause that is half
-        // done needs a resume to complete it.
-        let is_at_a_halt = matches!(why, State::LeftMoving | State::Paused);
-        if is_at_a_halt && let Some(hold) = self.hold_of(past) {
-            return Some(hold);
-        }
-
-        let is_abandoned = !self.history.is_newest_unfinished(past) && !is_by_controller(past);
-        let needs_consent = past.ledger().plan.consent().is_some();
-        let needs_approval = past.would_continue_plan() && (is_abandoned || needs_consent);
-
-        let cures = self.history.unattended_cures(past, Some(self.observation), self.now);
-        if allow_resume(&cures, past) && !needs_approval {
-            return None;
-        }
-        Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
+    fn standing_of(&self, past: &Past) -> Standing {
+        let attendant = Attendant::Controller {
+            first_delay: self.limits.interval,
+            is_released: self.hold_of(past).is_none(),
+        };
+        self.history.standing(past, Some(self.observation), self.now, attendant)
     }
 
-    /// Decides whether to resume an operation now or later. One that has stopped by itself waits for a delay,
-    /// which grows with each resume that made no progress.
-    fn resume_when_due(&self, past: &Past) -> Decision {
-        let resume = Decision::Resume(past.id().to_owned());
-        match past.state() {
-            State::Running => Decision::Wait(Wait::Running),
-            Some(why) if matches!(why, State::Stopped(_)) || self.is_stopped_for_rows(past) => {
-                let due = later(past.last_record(), self.limits.retry_delay(count_vain_attempts(past)));
-                if self.now < due { await_retry(due, self.stuck_operation()) } else { resume }
-            }
-            _ => resume,
+    fn why_left_to_a_person(&self, past: &Past, standing: &Standing) -> Option<Alert> {
+        match standing.next {
+            Next::CallPerson => Some(Alert::Unfinished {
+                operation: past.id().to_owned(),
+                goal: past.goal(),
+                cures: standing.cures.clone(),
+            }),
+            Next::Leave if past.state() != State::Running => self.hold_of(past),
+            _ => None,
+        }
+    }
+
+    fn resume_when_due(&self, past: &Past, standing: &Standing) -> Decision {
+        match standing.resume_due_at(past) {
+            Some(due) if self.now < due => await_retry(due, self.stuck_operation()),
+            Some(_) => Decision::Resume(past.id().to_owned()),
+            // It runs, or a repair is about to take its lock.
+            None => Decision::Wait(Wait::Running),
         }
     }
 
     /// The journal shows a stop for a short replica, and only the memory one for a count that has failed.
-    fn is_stopped_for_rows(&self, past: &Past) -> bool {
-        let last_stop = self.memory.stopped_by_count.as_ref();
-        past.is_stopped_for_rows
-            || last_stop.is_some_and(|stop| stop.has_failed && stop.operation == past.id())
+    fn has_count_failed(&self, past: &Past) -> bool {
+        self.memory
+            .stopped_by_count
+            .as_ref()
+            .is_some_and(|stop| stop.has_failed && stop.operation == past.id())
     }
 
     /// Decides to fence the machine of a node that a controller's scale-in has emptied, if the node is down
@@ -127,32 +121,19 @@ impl Situation<'_> {
     /// it was resumed. There is none if it has another alert, or if a fence or a withdrawal will end it.
     pub(super) fn stuck_operation(&self) -> Option<Alert> {
         let past = self.history.unfinished().into_iter().next()?;
-        let has_lasted = self.now >= later(past.last_progress(), self.limits.alert_after);
-        let is_stuck = count_vain_attempts(past) > 0 && has_lasted;
-        let alert = || Alert::Stuck {
-            operation: past.id().to_owned(),
-            message: past.to_string(),
-            cures: self.history.outlook(past, Some(self.observation)).cures,
-        };
+        let last = past.setbacks.last().filter(|setback| setback.at >= past.last_progress())?;
 
-        match past.state()? {
-            // Only a person can rewrite the rows or raise the timeouts, so the alert does not wait.
-            State::Stopped(_) | State::Paused if self.is_stopped_for_rows(past) => {
-                self.why_left_to_a_person(past).is_none().then(alert)
-            }
-            State::Stopped(_) if is_stuck => {
-                (self.why_left_to_a_person(past).is_none() && !self.has_way_out(past)).then(alert)
-            }
-            // Another attempt does not clear the alert, unless it makes progress.
-            State::Running | State::Interrupted if count_vain_attempts(past) > 0 => {
-                let is_its_alert = |alert: &&Alert| matches!(alert, Alert::Stuck { operation, .. } if operation == past.id());
-                self.memory.raised.iter().find(is_its_alert).cloned()
-            }
-            _ => None,
+        // Only a person can rewrite the rows or raise the timeouts, so that alert does not wait. Another attempt clears
+        // neither alert, unless it makes progress.
+        let is_for_rows = last.is_for_rows || self.has_count_failed(past);
+        let has_lasted =
+            past.setbacks.len() > 1 && self.now >= later(past.last_progress(), self.limits.alert_after);
+        let is_stuck = is_for_rows || (has_lasted && !self.has_way_out(past));
+        if !is_stuck || self.why_left_to_a_person(past, &self.standing_of(past)).is_some() {
+            return None;
         }
-    }
-}
 
-fn count_vain_attempts(past: &Past) -> usize {
-    past.resumed().iter().filter(|resumption| resumption.at > past.last_progress()).count()
+        let cures = self.history.outlook(past, Some(self.observation)).cures;
+        Some(Alert::Stuck { operation: past.id().to_owned(), message: past.to_string(), cures })
+    }
 }

@@ -8,9 +8,10 @@ use kwdb_scale_core::topology::NodeClass;
 
 use super::Situation;
 use crate::controller::downtime::Downtime;
-use crate::controller::limits::{DAY, later};
-use crate::controller::memory::{Death, deaths};
+use crate::controller::limits::DAY;
 use crate::controller::{Alert, Decision};
+use crate::supervision::deaths::{Death, deaths};
+use crate::supervision::later;
 
 impl Situation<'_> {
     /// Returns the alerts for nodes that have been down too long. `on_nodes` is this round's decision about

@@ -6,10 +6,11 @@ use kwdb_scale_core::topology::HostName;
 
 use super::Situation;
 use super::journals::is_by_controller;
-use crate::controller::limits::{DAY, later};
+use crate::controller::limits::DAY;
 use crate::controller::memory::only_death;
 use crate::controller::{Alert, Decision};
 use crate::history::{History, Past, State};
+use crate::supervision::later;
 
 const WITHDRAWALS_PER_DAY: usize = 2;
 /// The number of runs that must have failed. Failures that follow each other quickly need one more.
@@ -26,7 +27,11 @@ fn failing_host(past: &Past) -> Option<&HostName> {
 
     // The operation has passed the checks before its first step, and nobody has paused, stopped or undone it.
     let goes_on = ledger.admitted && ledger.cancel.is_none() && past.hold_token().is_none();
-    (is_by_controller(past) && goes_on && past.failures >= MIN_FAILED_RUNS).then_some(host)
+    (is_by_controller(past) && goes_on && count_failures(past) >= MIN_FAILED_RUNS).then_some(host)
+}
+
+fn count_failures(past: &Past) -> usize {
+    past.setbacks.iter().filter(|setback| setback.is_failure_of_step()).count()
 }
 
 fn hosts_left_out(history: &History, now: Timestamp) -> impl Iterator<Item = &HostName> {
@@ -51,7 +56,7 @@ impl Situation<'_> {
 
         // Two runs have failed by now. That is enough after `alert_after` without progress, and until then a
         // third must fail.
-        let has_lasted = past.failures > MIN_FAILED_RUNS
+        let has_lasted = count_failures(past) > MIN_FAILED_RUNS
             || self.now >= later(past.last_progress(), self.limits.alert_after);
         let has_budget = hosts_left_out(self.history, self.now).count() < WITHDRAWALS_PER_DAY;
         let has_node = !self.hosts.nodes_on(host).is_empty();
@@ -90,7 +95,11 @@ impl Situation<'_> {
 
     /// Returns `true` between a withdrawal and the operation that follows it, unless that is overdue.
     pub(super) fn is_changing_hosts(&self) -> bool {
-        let newest = self.history.operations().next().filter(|past| past.withdrawn_at.is_some());
+        let newest = self
+            .history
+            .operations()
+            .find(|past| !past.is_of_rows())
+            .filter(|past| past.withdrawn_at.is_some());
         newest.is_some_and(|past| self.now < later(past.last_record(), self.limits.alert_after))
     }
 

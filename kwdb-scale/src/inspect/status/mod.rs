@@ -87,6 +87,15 @@ pub struct Status {
     /// if they use the same ones. `None` without such a store, or if it cannot be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<String>,
+    /// `None` if the journals cannot be read.
+    #[serde(skip)]
+    pub(super) rows: Option<RowsInJournals>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowsInJournals {
+    pub(super) short_nodes: usize,
+    pub(super) is_held: Option<bool>,
 }
 
 /// The state of a node.
@@ -271,6 +280,7 @@ impl Status {
             last_progress: None,
             findings: Vec::new(),
             unwatched: None,
+            rows: None,
             store: None,
         }
     }

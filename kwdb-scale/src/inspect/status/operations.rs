@@ -1,6 +1,6 @@
 //! Adds what the journals and the lock say to a status.
 
-use super::{Status, Unwatched};
+use super::{RowsInJournals, Status, Unwatched};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Past, State};
@@ -11,7 +11,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::observation::shrinking::shrinking;
 use kwdb_scale_core::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use kwdb_scale_core::topology::{NodeClass, NodeId, format_node_ids};
-use kwdb_scale_core::warning::WarningKind;
+use kwdb_scale_core::warning::Warning;
 
 impl Cluster {
     /// Adds the running and the last operation. Errors go to [`Status::unknown`].
@@ -43,12 +43,17 @@ impl Cluster {
         let lowered = unfinished.iter().find_map(|past| past.ledger().lowered_dead_time(observation));
         status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
 
-        status.findings.extend(history.balancing_holder(observation).map(held_balancing_finding));
-        let resting =
-            history.newest_unfinished().ok().flatten().filter(|past| past.state() != State::Running);
+        let holder = history.balancing_holder(observation);
+        let resting = history.newest_unfinished().ok().flatten();
+        let short =
+            history.last_short_finding().or(resting).or(holder).map(Past::short_replicas).unwrap_or_default();
+        status.findings.extend(holder.map(|holder| held_balancing_finding(holder, &short)));
+        let resting = resting.filter(|past| past.state() != State::Running);
         status.findings.extend(resting.and_then(|past| uncompared_rows_finding(past, observation)));
 
         if is_history_known {
+            let is_held = observation.settings.known().map(|_| holder.is_some());
+            status.rows = Some(RowsInJournals { short_nodes: short.len(), is_held });
             status.leaving_without_record = nodes_leaving_without_record(&history, observation);
         }
 
@@ -100,12 +105,12 @@ fn low_dead_time_finding(saved: &SavedSetting) -> Finding {
         .cure("stop no live member until that repair has ended or is undone")
 }
 
-fn held_balancing_finding(holder: &Past) -> Finding {
+fn held_balancing_finding(holder: &Past, short: &[Warning]) -> Finding {
     let mut message = format!(
         "the {} keeps {TS_REBALANCE} false, because the rows of time-series replicas are not proven equal",
         holder.goal()
     );
-    for short in holder.warnings().iter().filter(|warning| warning.kind == WarningKind::ShortReplica) {
+    for short in short {
         message.push_str(&format!("; {}", short.text));
     }
 

@@ -14,6 +14,7 @@ use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::Serialize;
 
 use super::handle::Operation;
+use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::cluster::journals::damage_error;
 use crate::error::Error;
@@ -175,7 +176,7 @@ impl Recommission {
             if !adopted.is_empty() {
                 self.cluster.lock_and_clear_marks(&adopted).await?;
             }
-            self.undo = Some(self.cluster.undo(past).await?);
+            self.undo = Some(self.cluster.undo_with(past, ResumeOptions::default()).await?);
         }
         Ok(self.undo.clone())
     }

@@ -7,7 +7,7 @@ use kwdb_scale::core::execute::{End, StopReason};
 use kwdb_scale::core::ports::PortErrorKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, State};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, State};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, Which};
 
 use super::{
@@ -29,7 +29,8 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
         let [interrupted] = cluster.unfinished().await.unwrap().try_into().unwrap();
         assert_eq!(interrupted.state(), State::Interrupted);
 
-        let undone = interrupted.undo().await.unwrap().wait().await.unwrap();
+        let undone =
+            cluster.undo_with(interrupted.past(), Default::default()).await.unwrap().wait().await.unwrap();
         let report = undone.to_string();
         assert!(report.starts_with("undone:\n"), "{report}");
         assert!(report.contains("recommissioned n5 (node 5)"), "{report}");
@@ -98,8 +99,8 @@ async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
 
     let held = cluster.ports().lock.acquire("a colleague").await.unwrap();
     let barred = operation.undo().await.unwrap_err();
-    assert!(matches!(barred.error(), Some(Error::Busy(_))), "{barred}");
-    assert!(matches!(barred.cures()[..], [Cure::Wait(_)]));
+    assert_eq!(barred.error().and_then(Error::reason), Some(ErrorReason::Pending), "{barred}");
+    assert!(barred.to_string().contains("a colleague"), "{barred}");
     assert!(!operation.snapshot().undoing);
     drop(held);
 
@@ -128,7 +129,7 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
 
     // Some ranges stay under-replicated after the undo, which must not prevent the replacement.
     let [scale_in] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    scale_in.undo().await.unwrap().wait().await.unwrap();
+    cluster.undo_with(scale_in.past(), Default::default()).await.unwrap().wait().await.unwrap();
 
     let replacement = plan(&cluster, Change::replace(["n2"], ["n6"]).gone()).await;
     cluster.start(replacement).await.unwrap().wait().await.unwrap();

@@ -267,7 +267,7 @@ async fn two_hosts_in_maintenance_count_as_several_down() {
     scene.world.kill("n4");
 
     scene.run_for(10 * MINUTE).await;
-    assert_eq!(Vec::from_iter(scene.controller.alerts().iter().map(Alert::key)), ["several-down"]);
+    assert_eq!(Vec::from_iter(scene.controller.alerts().iter().map(Alert::kind)), ["several-down"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -319,7 +319,7 @@ async fn lost_node_of_a_single_replica_cluster_gets_no_advice_to_replace_it() {
     scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
 
     let [alert] = scene.controller.alerts() else { panic!("{}", scene.alert_log()) };
-    assert_eq!(alert.key(), "irreplaceable:4");
+    assert!(matches!(alert, Alert::Irreplaceable { node: kwdb_scale::NodeId(4), .. }), "{alert}");
     assert_eq!(scene.fenced_hosts(), "");
     for advice in [alert.to_string(), scene.cluster.safe_to_wipe(["n4"]).await.unwrap().to_string()] {
         assert!(

@@ -93,13 +93,19 @@ async fn repair_that_a_killed_member_holds_back_has_its_own_alert() {
         }
         held_back += 1;
 
-        let keys = Vec::from_iter(scene.controller.alerts().iter().map(Alert::key));
-        for key in ["count-crashed:3", "repair-held-back:2"] {
-            assert!(keys.iter().any(|raised| raised == key), "after {seconds} s: {keys:?}");
+        let keys = Vec::from_iter(scene.cluster.open_pages().await.unwrap().into_iter().map(|page| page.key));
+        for key in ["/count-crashed:3", "/repair-held-back:2"] {
+            assert!(keys.iter().any(|raised| raised.ends_with(key)), "after {seconds} s: {keys:?}");
         }
 
         scene.run_for(UNTIL_LOST).await;
-        assert!(scene.controller.alerts().iter().any(|alert| alert.key() == "down:2"));
+        assert!(
+            scene
+                .controller
+                .alerts()
+                .iter()
+                .any(|alert| matches!(alert, Alert::Down { node: kwdb_scale::NodeId(2), .. }))
+        );
 
         let (_, token) = scene.crash_alert().unwrap();
         scene.site.state().released.push(token);

@@ -308,7 +308,7 @@ async fn repair_does_not_wait_for_the_paused_comparison_of_an_earlier_one() {
     while !first.ledger().is_data_safe() {
         tokio::task::yield_now().await;
     }
-    first.suspend().unwrap();
+    first.suspend_at(jiff::Timestamp::MIN).unwrap();
     first.wait().await.unwrap_err();
 
     scene.world.kill("n4");

@@ -57,7 +57,7 @@ async fn removal_that_a_person_has_paused_is_not_restarted_after_a_repair_undoes
     while operation.ledger().marked.is_empty() {
         tokio::task::yield_now().await;
     }
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     operation.wait().await.unwrap_err();
 
     // To replace n2 with n6, the controller undoes the paused removal. It then leaves n5 to the person,

@@ -166,8 +166,7 @@ async fn paused_operation_that_marks_three_nodes_resumes() {
     cluster.simulate_crash().await;
 
     let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    let paused = cluster.suspend(unfinished.past()).await.unwrap().wait().await.unwrap_err();
-    assert_eq!(paused.reason(), Some(StopReason::Suspended), "{paused}");
+    cluster.operation(unfinished.past().id()).await.unwrap().pause().await.unwrap();
     create_time_series_table(&world);
 
     let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();

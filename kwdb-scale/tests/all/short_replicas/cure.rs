@@ -148,7 +148,7 @@ async fn cure_restores_nothing_that_a_pause_needs() {
     let plant = Plant::with_members(3).await;
     let operation = plant.start(Change::add(["n9"])).await;
     crate::large::until(&operation, |_| plant.world.cluster().replica_count(NodeId(4)) > 0).await;
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     operation.wait().await.unwrap_err();
     plant.cut_power_of("n2", NodeId(2));
     plant.world.advance(MINUTE);

@@ -40,7 +40,7 @@ impl Plant {
         let pausing = operation.clone();
         let has_raised_rate =
             |model: &Model| model.stored_setting("kv.snapshot_rebalance.max_rate").is_some();
-        self.world.when(has_raised_rate, move |_| pausing.suspend().unwrap());
+        self.world.when(has_raised_rate, move |_| pausing.suspend_at(jiff::Timestamp::MIN).unwrap());
         operation.wait().await.unwrap_err();
         assert_eq!(self.world.node_on("n9"), None);
         self.world.advance(MINUTE);
@@ -74,7 +74,7 @@ async fn interrupted_comparison_counts_at_most_one_batch_again() {
         let plant = Plant::with_members(4).await;
         let operation = plant.count_before_scale_out(8).await;
         match interruption {
-            "pause" => operation.suspend().unwrap(),
+            "pause" => operation.suspend_at(jiff::Timestamp::MIN).unwrap(),
             "stop" => drop(operation.stop().await),
             _ => plant.cluster.simulate_crash().await,
         }

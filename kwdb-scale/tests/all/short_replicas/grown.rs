@@ -223,7 +223,7 @@ async fn stop_pause_and_close_abandon_the_comparison_at_once() {
 
         match reason {
             StopReason::Cancelled => drop(operation.stop().await),
-            StopReason::Suspended => operation.suspend().unwrap(),
+            StopReason::Suspended => operation.suspend_at(jiff::Timestamp::MIN).unwrap(),
             _ => plant.cluster.close().await,
         }
 
@@ -241,7 +241,7 @@ async fn comparison_that_a_stop_or_a_pause_has_abandoned_is_made_at_the_resume()
         lose_rows_beyond_the_sample(&plant.world, NodeId(2));
         let operation = plant.start_until_comparing(scale_in()).await;
         if pauses {
-            operation.suspend().unwrap();
+            operation.suspend_at(jiff::Timestamp::MIN).unwrap();
         } else {
             operation.stop().await.unwrap_err();
         }
@@ -469,7 +469,7 @@ async fn one_short_replica_among_a_thousand_tables_stops_a_resume() {
         let cluster = Cluster::simulated(&world);
         let operation = cluster.start(plan.clone()).await.unwrap();
         until_comparing(&operation).await;
-        operation.suspend().unwrap();
+        operation.suspend_at(jiff::Timestamp::MIN).unwrap();
         operation.wait().await.unwrap_err();
 
         let resumed = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();

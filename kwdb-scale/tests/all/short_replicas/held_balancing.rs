@@ -154,7 +154,7 @@ async fn last_part_has_restored_the_rate_and_can_be_paused() {
         let operation = start_last_part(&plant.world, &plant.cluster, change).await;
         assert_eq!(plant.world.cluster().stored_setting(RECOVERY_RATE), None);
 
-        operation.suspend().unwrap();
+        operation.suspend_at(jiff::Timestamp::MIN).unwrap();
         assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
         assert!(is_off(&plant.world));
 
@@ -213,7 +213,7 @@ async fn repair_of_another_instance_displaces_the_last_part() {
 
     let second = start_last_part(&world, &there, Change::remove(["n4"]).gone()).await;
 
-    assert_eq!(first.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    assert_eq!(first.wait().await.unwrap_err().reason(), Some(StopReason::Shutdown));
     assert!(!*was_on.lock().unwrap());
     second.wait().await.unwrap();
     assert_eq!(stored_balancing(&world), None);
@@ -246,7 +246,7 @@ async fn repair_cannot_be_paused_or_displaced_before_its_data_is_safe() {
     let plan = plant.cluster.plan(repair()).await.unwrap();
     let operation = plant.cluster.start(plan.clone()).await.unwrap();
 
-    operation.suspend().unwrap_err();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap_err();
     assert!(matches!(plant.cluster.start(plan).await, Err(kwdb_scale::Error::Busy(_))));
 }
 
@@ -258,7 +258,7 @@ async fn undo_of_a_repair_leaves_balancing_off() {
 
     let unfinished = plant.cluster.unfinished().await.unwrap().remove(0);
     assert_eq!(unfinished.state(), State::Interrupted);
-    let undo = unfinished.undo().await.unwrap();
+    let undo = plant.cluster.undo_with(unfinished.past(), Default::default()).await.unwrap();
     let proof = undo.wait().await.unwrap();
 
     assert!(has_warning(proof.warnings(), WarningKind::BalancingOff) && is_off(&plant.world), "{proof}");

@@ -170,7 +170,7 @@ async fn hold_survives_an_undo_a_pause_and_a_kill() {
 
         match way {
             "undo" => drop(operation.undo().await.unwrap()),
-            "pause" => operation.suspend().unwrap(),
+            "pause" => operation.suspend_at(jiff::Timestamp::MIN).unwrap(),
             _ => plant.cluster.simulate_crash().await,
         }
         let _ = operation.wait().await;

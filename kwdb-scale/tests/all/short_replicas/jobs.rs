@@ -90,7 +90,7 @@ async fn stop_pause_and_close_end_the_wait_for_a_job() {
 
         match reason {
             StopReason::Cancelled => drop(operation.stop().await),
-            StopReason::Suspended => operation.suspend().unwrap(),
+            StopReason::Suspended => operation.suspend_at(Timestamp::MIN).unwrap(),
             _ => plant.cluster.close().await,
         }
 

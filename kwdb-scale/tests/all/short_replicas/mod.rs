@@ -533,7 +533,7 @@ async fn pause_does_not_wait_for_a_hanging_comparison() {
     let plant = Plant::with_members(4).await;
     let (operation, events) = scale_in_whose_comparison_hangs(&plant).await;
 
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
 
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert_no_comparison_has_timed_out(events).await;

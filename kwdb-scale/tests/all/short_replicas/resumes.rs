@@ -19,7 +19,7 @@ impl Plant {
         let pausing = operation.clone();
         let is_marked =
             move |model: &Model| model.membership_status(node) == Some(MembershipStatus::Decommissioning);
-        self.world.when(is_marked, move |_| pausing.suspend().unwrap());
+        self.world.when(is_marked, move |_| pausing.suspend_at(jiff::Timestamp::MIN).unwrap());
 
         assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
         self.world.advance(10 * MINUTE);
@@ -116,7 +116,7 @@ async fn paused_scale_out_keeps_balancing_off_until_the_rows_are_rewritten() {
     while operation.ledger().plan.steps[operation.ledger().cursor] != Step::AwaitBalance {
         events.next().await.unwrap();
     }
-    operation.suspend().unwrap();
+    operation.suspend_at(jiff::Timestamp::MIN).unwrap();
     operation.wait().await.unwrap_err();
     plant.lose_rows(NodeId(2));
 
@@ -177,8 +177,7 @@ async fn old_release_is_undone_and_then_plans_the_cure() {
     let Cure::Person(advice) = &stopped.outlook().cures[0] else { panic!("{stopped}") };
     assert!(advice.starts_with("undo this operation"), "{advice}");
 
-    let undo = plant.cluster.unfinished().await.unwrap().remove(0).undo().await.unwrap();
-    undo.wait().await.unwrap();
+    plant.cluster.operation(stopped.id()).await.unwrap().undo().await.unwrap();
     assert_eq!(
         plant.world.cluster().stored_setting("kv.allocator.ts_consider_rebalance.enabled"),
         Some("false")

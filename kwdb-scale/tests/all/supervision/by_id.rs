@@ -36,8 +36,7 @@ async fn other_instance_pauses_resumes_and_undoes_and_the_journal_names_each_cal
 
         assert_eq!(state(&by_other).await, State::Undone);
         assert_eq!(by_other.past().await.unwrap().by(), Some("ada"));
-        let expected =
-            [(Asked::Pause, "bo"), (Asked::Resume, "cy"), (Asked::Pause, "di"), (Asked::Undo, "di")];
+        let expected = [(Asked::Pause, "bo"), (Asked::Resume, "cy"), (Asked::Undo, "di")];
         assert_eq!(interventions(&by_other).await, expected.map(|(asked, by)| (asked, by.to_owned())));
         assert_eq!(one.status().await.unwrap().members, 5);
     }

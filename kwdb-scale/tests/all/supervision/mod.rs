@@ -3,7 +3,12 @@
 mod approval;
 mod by_id;
 mod overall;
+mod pages;
+mod requests;
+mod service;
+mod standing;
 mod unattended;
+mod watch;
 
 use kwdb_scale::sim::{MemStore, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Event, Operation, Plan, Progress};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kwdb_scale::controller::Alert;
 use kwdb_scale::sim::Link;
-use kwdb_scale::{Hook, NodeId, State};
+use kwdb_scale::{Hook, NodeId};
 
 use super::{HOUR, MINUTE, Run};
 use crate::action::{Cut, Fault, Host, Moment, Operator};
@@ -354,10 +354,7 @@ impl Run<'_> {
         let pausing = async {
             let history = person.journalled().await.ok()?;
             let past = *history.unfinished().first()?;
-            match past.state() {
-                State::Running => person.suspend_running(past).await.ok(),
-                _ => person.suspend(past).await.ok()?.wait().await.ok().map(drop),
-            }
+            person.operation(past.id()).await.ok()?.pause().await.ok()
         };
         self.site.timeline.run_until(Box::pin(pausing)).await;
     }
@@ -379,7 +376,7 @@ impl Run<'_> {
         let probe = self.scene.probe.clone();
         let undoing = async {
             let history = person.journalled().await.ok()?;
-            let operation = person.undo(history.unfinished().first()?).await.ok()?;
+            let operation = person.undo_with(history.unfinished().first()?, Default::default()).await.ok()?;
             probe.transcribe_events(operation.events()).await;
             operation.wait().await.ok()
         };

@@ -52,8 +52,30 @@ pub(super) struct Reported {
 
 impl Reported {
     fn position_of(&self, alert: &Alert) -> Option<usize> {
-        self.alerts.iter().position(|raised| raised.key() == alert.key())
+        self.alerts.iter().position(|raised| cause_of(raised) == cause_of(alert))
     }
+}
+
+/// Returns the kind and the subject of an alert, without the details that may change while it stands.
+fn cause_of(alert: &Alert) -> String {
+    let subject = match alert {
+        Alert::SeveralDown(_) => String::new(),
+        Alert::TooManyRemovals { hosts, .. } => format!("{hosts:?}"),
+        Alert::Stuck { operation, .. } | Alert::Unfinished { operation, .. } => operation.clone(),
+        Alert::RowsUnproven { token, .. } | Alert::StreamsEnded { token, .. } => token.clone(),
+        Alert::NotFenced { host, .. } => host.to_string(),
+        Alert::Down { node, .. }
+        | Alert::CountCrashed { node, .. }
+        | Alert::Irreplaceable { node, .. }
+        | Alert::RepairHeldBack { node, .. } => node.to_string(),
+        Alert::Failing { action, .. } => match action.as_deref() {
+            Some(Decision::Repair { node, .. }) => format!("repair {node}"),
+            Some(Decision::Withdraw { operation, .. }) => format!("withdraw {operation}"),
+            action => format!("{action:?}"),
+        },
+        alert => format!("{alert:?}"),
+    };
+    format!("{}:{subject}", alert.kind())
 }
 
 impl Site {

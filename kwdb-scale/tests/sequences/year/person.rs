@@ -65,7 +65,7 @@ impl Year<'_> {
             self.cluster.resume(past).await?
         } else {
             self.site.state().undone_spares.extend(past.ledger().joined.keys().cloned());
-            self.cluster.undo(past).await?
+            self.cluster.undo_with(past, Default::default()).await?
         };
         operation.wait().await.unwrap();
         Ok(())

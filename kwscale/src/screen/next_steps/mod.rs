@@ -5,7 +5,7 @@ mod tests;
 
 use std::path::Path;
 
-use kwdb_scale::core::kwbase::quote::quote;
+use kwdb_scale::parts::quote;
 use kwdb_scale::{Cure, NodeRef, Outlook, Plan};
 
 use super::suggested_commands::{command_in, recommission};

@@ -85,7 +85,7 @@ async fn interrupt(operation: &Operation, interruption: Option<(Interruption, us
     let Some((interruption, percent)) = interruption else { return };
     await_step(operation, percent).await;
     match interruption {
-        Interruption::Pause => eprintln!("pause: {:?}", operation.suspend()),
+        Interruption::Pause => eprintln!("pause: {:?}", operation.suspend_at(jiff::Timestamp::MIN)),
         Interruption::Undo => eprintln!("undo: {:?}", operation.undo().await),
     }
 }
@@ -138,7 +138,7 @@ async fn start_next_cure(cluster: &Cluster, lab_dir: &Path, spare: &str) -> Resu
         println!("{:?}: {:?}", unfinished.state(), unfinished.cures());
         return match unfinished.cures().iter().find(|cure| matches!(cure, Cure::Resume(_) | Cure::Undo(_))) {
             Some(Cure::Resume(_)) => unfinished.resume().await.map(Some),
-            Some(_) => unfinished.undo().await.map(Some),
+            Some(_) => cluster.undo_with(unfinished.past(), Default::default()).await.map(Some),
             None => panic!("the operation can be neither resumed nor undone"),
         };
     }

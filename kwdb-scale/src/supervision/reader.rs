@@ -1,16 +1,15 @@
-//! Reads the nodes and the journals in each round, and scans the ranges only when that is needed.
+//! Reads the nodes in each round, and scans the ranges only when that is needed.
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::ports::{HostFacts, PortErrorKind};
-use kwdb_scale_core::topology::{HostName, Locality, NodeClass};
+use kwdb_scale_core::ports::PortErrorKind;
+use kwdb_scale_core::topology::NodeClass;
 
-use super::limits::later;
-use super::memory::deaths;
+use super::deaths::deaths;
+use super::later;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::History;
@@ -19,8 +18,10 @@ use crate::history::History;
 const SCAN_AFTER: Duration = Duration::from_hours(1);
 
 #[derive(Default)]
-pub(super) struct Reader {
-    finished_operations: usize,
+pub(crate) struct Reader {
+    last_end: Option<(Timestamp, String)>,
+    /// The last answer of the cluster, even if that was too incomplete to decide on.
+    last_answer: Option<Observation>,
     last_scan: Option<Scan>,
 }
 
@@ -31,34 +32,36 @@ struct Scan {
 }
 
 impl Reader {
-    pub(super) async fn read_history(&mut self, cluster: &Cluster) -> Result<History, Error> {
-        cluster.check_store().await?;
-        let history = cluster.with_running(cluster.read_cached_history().await?).await;
-
-        // An operation that has finished meanwhile has moved replicas, so the cached scan of the ranges is
-        // outdated.
-        let finished = history.operations().filter(|past| past.state().has_ended()).count();
-        if finished != self.finished_operations {
+    /// An operation that has finished meanwhile has moved replicas, so the cached scan of the ranges is outdated.
+    pub(crate) fn note_history(&mut self, history: &History) {
+        let finished = history.operations().filter(|past| past.state().has_ended() && !past.is_of_rows());
+        let last_end = finished.map(|past| (past.last_record(), past.id().to_owned())).max();
+        if last_end != self.last_end {
             self.forget_scan();
         }
-        self.finished_operations = finished;
-        Ok(history)
+        self.last_end = last_end;
+    }
+
+    /// The watch over rows must not wait for a member whose address is not known yet.
+    pub(crate) fn take_last_answer(&mut self) -> Option<Observation> {
+        self.last_answer.take()
     }
 
     /// Makes the next reading a complete observation.
-    pub(super) fn forget_scan(&mut self) {
+    pub(crate) fn forget_scan(&mut self) {
         self.last_scan = None;
     }
 
     /// Only a scan of all ranges tells a removed node from a dead one that is leaving. A recent scan is
     /// reused as long as no node has joined, been marked, gone down or come back.
-    pub(super) async fn read_nodes(
+    pub(crate) async fn read_nodes(
         &mut self,
         cluster: &Cluster,
         now: Timestamp,
     ) -> Result<Observation, Error> {
         if let Some(scan) = self.last_scan.as_ref().filter(|scan| now < later(scan.at, SCAN_AFTER)) {
             let nodes_only = cluster.observe_nodes().await?;
+            self.last_answer = Some(nodes_only.clone());
             must_show_all_nodes(&nodes_only)?;
             if let Some(completed) = complete_from_scan(nodes_only, &scan.observation) {
                 return Ok(completed);
@@ -66,31 +69,17 @@ impl Reader {
         }
 
         let mut observation = cluster.observe().await?;
+        observation.ranges = Fact::unknown("the ranges are not kept between rounds");
+        self.last_answer = Some(observation.clone());
         must_show_all_nodes(&observation)?;
         if let Some(node) = observation.of_class(NodeClass::Unknown).next() {
             let why = node.replicas.why_unknown().unwrap_or("its liveness record is incomplete");
             return Err(unknown_fact_error(&format!("whether {} is a member", node.id), why));
         }
 
-        observation.ranges = Fact::unknown("a controller keeps no ranges");
         self.last_scan = Some(Scan { observation: observation.clone(), at: now });
         Ok(observation)
     }
-}
-
-/// Returns the localities that nodes would have on these hosts. A host that does not answer is left out, and
-/// fails the checks later.
-pub(super) async fn read_localities(cluster: &Cluster, hosts: &[HostName]) -> Vec<(HostName, Locality)> {
-    let localities = hosts
-        .iter()
-        .map(|host| async move { Some((host.clone(), inspect(cluster, host).await?.placement?.locality)) });
-    join_all(localities).await.into_iter().flatten().collect()
-}
-
-/// Returns the facts of a host, or `None` if it does not answer.
-pub(super) async fn inspect(cluster: &Cluster, host: &HostName) -> Option<HostFacts> {
-    let lifecycle = cluster.ports().lifecycle;
-    tokio::time::timeout(cluster.0.access.observe_deadline(), lifecycle.inspect(host)).await.ok()?.ok()
 }
 
 /// Fails unless the observation has every node with its address. A host would seem to have no node otherwise.
