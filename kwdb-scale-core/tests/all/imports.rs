@@ -1,4 +1,4 @@
-//! Tests that the modules of core, `kwdb-scale` and `kwscale` have no import cycles.
+//! Tests that the modules of core, `kwdb-scale` and `kwscale` have no cycles of imports or of calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -62,14 +62,50 @@ fn imported_paths(own: &[String], text: &str) -> Vec<Vec<String>> {
     found
 }
 
-/// Maps each child of the module `parent` to the siblings that it imports.
+/// Returns the bodies of the blocks that give `Cluster` its methods. A call of those needs no import.
+fn blocks_of_cluster(text: &str) -> impl Iterator<Item = &str> {
+    text.split("\nimpl Cluster {").skip(1).filter_map(|rest| rest.split("\n}").next())
+}
+
+/// Returns the names of the functions that follow `before`.
+fn names_after(text: &str, before: &str) -> Vec<String> {
+    let name_at = |rest: &str| {
+        let (name, after) = rest.split_at(rest.find(|c: char| !c.is_alphanumeric() && c != '_')?);
+        after.starts_with(['(', '<', ':']).then(|| name.to_owned())
+    };
+    text.split(before).skip(1).filter_map(name_at).collect()
+}
+
+fn owners_of_methods(all: &[(Vec<String>, String)]) -> BTreeMap<String, Vec<String>> {
+    let mut owners = BTreeMap::new();
+    for (path, text) in all {
+        for method in blocks_of_cluster(text).flat_map(|block| names_after(block, " fn ")) {
+            owners.insert(method, path.clone());
+        }
+    }
+    owners
+}
+
+fn called_methods(text: &str) -> Vec<String> {
+    let packed = |text: &str| text.split_whitespace().collect::<String>();
+    let mut called =
+        Vec::from_iter(blocks_of_cluster(text).flat_map(|block| names_after(&packed(block), "self.")));
+    for receiver in ["cluster.", "cluster()."] {
+        called.extend(names_after(&packed(text), receiver));
+    }
+    called
+}
+
+/// Maps each child of the module `parent` to the siblings that it imports or calls.
 fn imports(all: &[(Vec<String>, String)], parent: &[String]) -> BTreeMap<String, BTreeSet<String>> {
     let child = |path: &[String]| path.strip_prefix(parent).and_then(|below| below.first()).cloned();
     let children: BTreeSet<String> = all.iter().filter_map(|(path, _)| child(path)).collect();
+    let owners = owners_of_methods(all);
     let mut edges: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (path, text) in all {
         let Some(from) = child(path) else { continue };
-        let to = imported_paths(path, text).into_iter().filter_map(|whole| child(&whole));
+        let called = called_methods(text).into_iter().filter_map(|method| owners.get(&method).cloned());
+        let to = imported_paths(path, text).into_iter().chain(called).filter_map(|whole| child(&whole));
         edges.entry(from.clone()).or_default().extend(to.filter(|to| *to != from && children.contains(to)));
     }
     edges
@@ -141,7 +177,10 @@ fn program_imports_only_the_facade_outside_its_side_tools() {
     let is_side_tool = |path: &[String]| path.iter().any(|name| SIDE_TOOLS.contains(&name.as_str()));
 
     // The nodes of a lab are this same program, so `main` calls the simulator's hook.
-    let imports_more = |text: &str| text.replace("kwdb_scale_sim::process::hook", "").contains("kwdb_scale_");
+    let imports_more = |text: &str| {
+        let text = text.replace("kwdb_scale_sim::process::hook", "");
+        text.contains("kwdb_scale_") || text.contains("core::")
+    };
     let importers = modules_of("kwscale").into_iter().filter(|(_, text)| imports_more(text));
     let (side_tools, others): (Vec<_>, Vec<_>) =
         importers.map(|(path, _)| path).partition(|path| is_side_tool(path));
@@ -152,7 +191,13 @@ fn program_imports_only_the_facade_outside_its_side_tools() {
 
 #[test]
 fn model_of_the_simulator_has_no_import_cycles() {
-    let edges = imports(&modules_of("kwdb-scale-sim"), &["model".to_owned()]);
+    // Its `Cluster` is the model of one server, whose parts act on each other.
+    let mut modules = modules_of("kwdb-scale-sim");
+    for (_, text) in &mut modules {
+        *text = text.replace("\nimpl Cluster {", "\nimpl Model {");
+    }
+
+    let edges = imports(&modules, &["model".to_owned()]);
     // `links` is known to import `cluster`, which shows that the search for imports works.
     assert!(edges["links"].contains("cluster"), "a known import was not found");
     assert_eq!(cycle(&edges), [""; 0]);
@@ -188,4 +233,16 @@ fn detects_an_import_cycle() {
     assert_eq!(cycle(&imports(&all, CRATE_ROOT)), ["a", "b", "c"]);
     let without_a = &all[1..];
     assert!(cycle(&imports(without_a, CRATE_ROOT)).is_empty());
+}
+
+#[test]
+fn detects_a_circle_of_method_calls() {
+    let module =
+        |path: &str, body: &str| (vec![path.to_owned()], format!("\nimpl Cluster {{\n    {body}\n}}"));
+    let all = [
+        module("a", "fn first(&self) { self\n.second() }"),
+        module("b", "fn second(&self) { self.first() }"),
+    ];
+
+    assert_eq!(cycle(&imports(&all, CRATE_ROOT)), ["a", "b"]);
 }
