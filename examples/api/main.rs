@@ -3,6 +3,7 @@
 //! `API_TOKEN=secret cargo run --example api` serves a simulated cluster, and `-- --cluster cluster.toml` a real one.
 //! The README beside this file has the requests.
 
+mod connections;
 mod demo;
 mod metrics;
 mod routes;
@@ -15,7 +16,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Parser;
-use kwdb_scale::{Cluster, Secret};
+use kwdb_scale::parts::withhold_variable;
+use kwdb_scale::{Cluster, Secret, Supervisor};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -39,8 +41,7 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
-    let token = std::env::var("API_TOKEN").ok().filter(|token| !token.is_empty());
-    let token = token.ok_or("set API_TOKEN to the token that clients must send")?;
+    let token = take_token().ok_or("set API_TOKEN to the token that clients must send")?;
 
     let scratch = tempfile::tempdir()?;
     let (cluster, tickets) = match &arguments.cluster {
@@ -54,7 +55,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("listening on http://{}", listener.local_addr()?);
 
     let mut terminate = signal(SignalKind::terminate())?;
-    let service = Service { cluster: cluster.clone(), tickets, token: Secret::new(token) };
+    let service = Service { cluster: cluster.clone(), tickets, token };
     tokio::select! {
         served = serve(service, listener) => served?,
         _ = tokio::signal::ctrl_c() => {}
@@ -66,7 +67,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// Hooks and local nodes would otherwise inherit the variable.
+fn take_token() -> Option<Secret> {
+    withhold_variable("API_TOKEN");
+    std::env::var("API_TOKEN").ok().filter(|token| !token.is_empty()).map(Secret::new)
+}
+
 async fn serve(service: Service, listener: TcpListener) -> std::io::Result<()> {
-    tokio::spawn(service.cluster.clone().supervise(|page| eprintln!("page: {page}")));
-    axum::serve(listener, routes::router(service)).await
+    let supervisor = Supervisor::new(service.cluster.clone())
+        .on_page(|page| eprintln!("page: {page}"))
+        .on_result(|past, _| println!("{past}"));
+    tokio::spawn(supervisor.run());
+    connections::serve(listener, routes::router(service), connections::Limits::DEFAULT).await
 }

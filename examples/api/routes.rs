@@ -117,12 +117,16 @@ async fn recheck(State(service): Shared, Path(number): Path<u32>) -> Reply {
 /// A client may repeat this request, at any instance, because the ticket is the key of the start.
 async fn approve(State(service): Shared, Path(number): Path<u32>, headers: HeaderMap) -> Reply {
     let order = service.order(number)?;
-    if let outdated @ Recheck::Outdated(_) = service.cluster.recheck(order.clone()).await? {
-        let message = "the cluster has changed since the review; ask for a new ticket";
-        return Err(Failure::of(
-            Next::PlanAgain,
-            json!({ "message": message, "next": Next::PlanAgain, "recheck": outdated }),
-        ));
+    match service.cluster.recheck(order.clone()).await? {
+        Recheck::Valid | Recheck::AlreadyRun(_) => {}
+        // Another instance may be starting this very ticket, and the start then returns its operation.
+        Recheck::NotNow(Error::Busy(_)) => {}
+        Recheck::NotNow(error) => return Err(error.into()),
+        outdated @ Recheck::Outdated(_) => {
+            let message = "the cluster has changed since the review; ask for a new ticket";
+            let body = json!({ "message": message, "next": Next::PlanAgain, "recheck": outdated });
+            return Err(Failure::of(Next::PlanAgain, body));
+        }
     }
 
     describe(&service.cluster.start(order.by(user(&headers))).await?).await
@@ -216,6 +220,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error.reason() {
             Some(ErrorReason::NoSuchOperation) => Self::new(StatusCode::NOT_FOUND, error),
+            Some(ErrorReason::Pending) => Self(Box::new((StatusCode::ACCEPTED, Json(error)).into_response())),
             _ => Self::of(error.next(), error),
         }
     }

@@ -273,3 +273,12 @@ fn two_instances_on_one_postgresql_share_an_operation() {
     assert_eq!(requests[2]["by"], "api:ada");
     assert_eq!(other.count_operations(), 1);
 }
+
+#[test]
+fn no_program_inherits_the_token() {
+    crate::take_token();
+
+    let hook = kwdb_scale::core::secret::command_without_secrets("true");
+
+    assert!(hook.get_envs().any(|(name, value)| name == "API_TOKEN" && value.is_none()));
+}
