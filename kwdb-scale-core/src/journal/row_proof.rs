@@ -136,11 +136,12 @@ impl Ledger {
 
     /// Returns the warning with which the operation ends if it still holds balancing.
     pub(crate) fn held_balancing_warning(&self) -> Option<Warning> {
-        if self.held_balancing().is_none() || self.unconfirmed_settings.contains(TS_REBALANCE) {
-            return None;
-        }
+        self.held_balancing()?;
+
+        // A write whose answer was lost may have had its effect.
+        let stays = if self.unconfirmed_settings.contains(TS_REBALANCE) { "may still be" } else { "stays" };
         let text = format!(
-            "{TS_REBALANCE} stays false, because balancing could copy a short replica over a complete one; kwscale \
+            "{TS_REBALANCE} {stays} false, because balancing could copy a short replica over a complete one; kwscale \
              rewrite-rows or the next change switches it on, once all replicas are equal"
         );
         Some(Warning::new(WarningKind::BalancingOff, text).with_setting(TS_REBALANCE))
