@@ -42,7 +42,11 @@ impl History {
                 ledger.cursor > 0 || has_changed_it || ledger.are_all_rows_equal()
             } else {
                 // A cure is newer than the unfinished operation that inherits its hold.
-                past.is_of_rows() && has_changed_it && ledger.are_all_rows_equal()
+                let has_proven_since = other.proven_at.is_some_and(|at| at >= past.last_record());
+                // The end of a pause forgets the settings that it has restored.
+                let has_seen_to_setting =
+                    has_changed_it || other.state().has_ended() || past.ledger.held_balancing().is_none();
+                past.is_of_rows() && has_proven_since && has_seen_to_setting
             }
         })
     }

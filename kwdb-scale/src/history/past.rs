@@ -10,6 +10,7 @@ use serde::{Serialize, Serializer};
 
 use super::crashes::CrashRecords;
 use super::hold::{hold_token, is_withdrawal};
+use super::initiator::is_watch;
 use super::interventions::{Asked, Intervention, interventions_in};
 use super::journal_id::initiator_in_id;
 use super::requests::{Request, Requests};
@@ -155,6 +156,7 @@ impl Past {
     pub fn goal(&self) -> String {
         if self.is_of_rows() {
             let goal = match self.ledger.held_balancing() {
+                Some(_) if self.by().is_some_and(is_watch) => "hold of balancing after a crash of a member",
                 Some(_) => "hold of balancing for a cure of rows",
                 None if self.ledger.are_all_rows_equal() => "end of a cure of rows",
                 None => "count of rows",

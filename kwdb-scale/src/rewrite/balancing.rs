@@ -13,7 +13,7 @@ use kwdb_scale_local::operator;
 use super::{OnProgress, RewriteProgress, Rewritten};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::history::{History, Past, truncate_name};
+use crate::history::{History, Past, State, truncate_name};
 use crate::inspect::rows::Seen;
 use crate::operation::CURE_LOCK_LABEL;
 
@@ -62,7 +62,8 @@ impl Cluster {
     /// Follows a count of the watch that has found all replicas equal. The caller holds the lock.
     pub(crate) async fn end_holds_of_watch(&self, now: &Observation, by: &str) -> Result<(), Error> {
         // The journal of any other stays as it is, because its resume counts by itself.
-        self.end_holds(now, by, |past| past.ledger().only_holds()).await.map(drop)
+        let may_end = |past: &Past| past.ledger().only_holds() || past.state() == State::Paused;
+        self.end_holds(now, by, may_end).await.map(drop)
     }
 
     /// Returns `true` if that has switched balancing on. An operation may have inherited the setting meanwhile.
@@ -75,19 +76,22 @@ impl Cluster {
         let history = self.read_recent_history().await?.only(&self.id().await?);
         let failure = |error| Error::port("the setting or its journal", error);
 
+        // A pause still needs balancing off, so it takes the setting over.
+        let holder = history.balancing_holder(now).filter(|holder| holder.state().has_ended());
+        let paused = history.unfinished().into_iter().find(|past| past.ledger().is_suspended());
+        let heir = paused.filter(|_| holder.is_some_and(Past::is_of_rows));
+
         let mut has_restored = false;
-        if let Some(past) = find_stopped_holder(&history, now).filter(|past| may_end(past))
+        if let Some(past) = find_stopped_holder(&history, now).filter(|past| may_end(past)).or(heir)
             && let Some(End::Stopped(stopped)) = &past.ledger().ended
         {
             let ports = Ports { journal: self.open_journal(past.id()).await?, ..self.ports_of(now) };
-            has_restored =
-                end_hold(past.ledger(), stopped, truncate_name(by), &ports, now).await.map_err(failure)?;
+            let from = heir.and(holder).map(Past::ledger);
+            let ending = end_hold(past.ledger(), stopped, from, truncate_name(by), &ports, now);
+            has_restored = ending.await.map_err(failure)?;
         }
 
-        // A pause still needs balancing off, and its resume inherits the hold.
-        let holder = history.balancing_holder(now).filter(|holder| holder.state().has_ended());
-        let is_paused = history.unfinished().iter().any(|past| past.ledger().is_suspended());
-        let must_record = if holder.is_some() { !is_paused } else { awaits_proof(&history, now) };
+        let must_record = if holder.is_some() { paused.is_none() } else { awaits_proof(&history, now) };
         if must_record {
             let (plan, ports) = self.open_journal_of_cure(now, by).await?;
             release_balancing(holder.map(Past::ledger), plan, &ports, now).await.map_err(failure)?;

@@ -65,13 +65,12 @@ impl Aftermath {
         let short = finding.map(Past::short_replicas).unwrap_or_default();
         let mut details = Vec::from_iter(short.into_iter().map(|warning| warning.text));
 
-        // If the user has switched balancing off, there is no setting to hold.
-        let Some(holder) = history.last_balancing_holder() else {
-            return Fact::Known(finding.map(|since| DoubtedRows { since, details }));
+        let holder = match history.last_balancing_holder() {
+            Some(holder) if holder.state().has_ended() => holder,
+            Some(_) if finding.is_none() => return Fact::unknown("an unfinished operation has the hold"),
+            // The setting is off for the user, or for an operation that rests.
+            _ => return Fact::Known(finding.map(|since| DoubtedRows { since, details })),
         };
-        if !holder.state().has_ended() {
-            return Fact::unknown("an unfinished operation has inherited the hold");
-        }
 
         match self.is_balancing_on {
             None => Fact::unknown("the setting cannot be read"),

@@ -176,7 +176,7 @@ impl<'a> Supervisor<'a> {
                 let now = self.now();
                 let since = self.pager.note_failure(&self.cluster, now).await;
                 if now >= later(since, PAGE_AFTER) || error.next() == Next::CallPerson {
-                    findings.add(FAILING, format!("operations cannot be resumed: {error}"));
+                    findings.add(FAILING, format!("the cluster cannot be supervised: {error}"));
                 }
             }
         }

@@ -18,6 +18,7 @@ use crate::postgres::{PASSWORD, Postgres};
 use crate::store::with_store;
 use crate::support::{Case, Running, TestLab};
 
+const PATIENT: &str = "KWDB_SCALE_PATIENT_CONTROLLER";
 const SPEED: u32 = 5;
 const FENCING_SPEED: u32 = 20;
 const LOST_AFTER: Duration = Duration::from_secs(10);
@@ -128,7 +129,7 @@ fn assert_n3_is_fenced_and_replaced_after(case: &Case, disable_n3: impl Fn(&Test
     }
 }
 
-fn set_desired_members(lab: &TestLab<'_>, members: &str) {
+pub(crate) fn set_desired_members(lab: &TestLab<'_>, members: &str) {
     fs::write(lab.inside("members.new"), members).unwrap();
     fs::rename(lab.inside("members.new"), lab.inside("members")).unwrap();
 }
@@ -136,6 +137,12 @@ fn set_desired_members(lab: &TestLab<'_>, members: &str) {
 fn start_instance(case: &Case, file: &str) -> Running {
     let mut command = Command::new(env::current_exe().unwrap());
     case.start_command(command.args(["--controller", file]), format!("controller {file}"))
+}
+
+/// Starts an instance with the default limits.
+pub(crate) fn start_patient_instance(case: &Case, file: &str) -> Running {
+    let mut command = Command::new(env::current_exe().unwrap());
+    case.start_command(command.args(["--controller", file]).env(PATIENT, "1"), format!("controller {file}"))
 }
 
 #[track_caller]
@@ -154,10 +161,12 @@ fn await_members(case: &Case, lab: &TestLab<'_>, instance: &mut Running, members
 pub(crate) async fn instance(file: &str) {
     let lab = LabSite(Path::new(file).parent().unwrap().to_owned());
     let mut limits = Limits::default();
-    limits.interval = Duration::from_secs(1);
-    limits.lost_after = LOST_AFTER;
-    limits.remove_after = Duration::from_secs(2);
-    limits.between_changes = Duration::from_secs(2);
+    if env::var_os(PATIENT).is_none() {
+        limits.interval = Duration::from_secs(1);
+        limits.lost_after = LOST_AFTER;
+        limits.remove_after = Duration::from_secs(2);
+        limits.between_changes = Duration::from_secs(2);
+    }
 
     let mut terminate = signal(SignalKind::terminate()).unwrap();
     let controller =

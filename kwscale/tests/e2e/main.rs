@@ -112,6 +112,10 @@ const REAL_ONLY: &[Entry] = &[
         "plant_keeps_rows_and_pipe_through_all_changes",
         plant::keeps_every_row_and_its_pipe_through_all_changes,
     ),
+    real_only(
+        "power_cut_under_a_controller",
+        power_cut::watched::controller_holds_balancing_and_pages_until_the_cure,
+    ),
     real_only("power_cut_random_bits_are_kept", power_cut::bits::every_value_is_kept_or_reported),
     real_only("controller_fences_a_node_that_is_cut_off", controller::fences_a_node_that_is_cut_off),
     real_only("systemd_cures_unreached_member", fleet::cures::unreached_member_gets_its_replicas),

@@ -82,9 +82,12 @@ pub async fn release_balancing(
 
 /// Ends the hold of an operation that has `stopped`, and whose journal `ports` has. It stays stopped. Returns `true` if
 /// that has restored balancing, which a pause or the plan may still need off.
+///
+/// A paused operation takes the setting over from another `holder`, and restores it at the end of its pause.
 pub async fn end_hold(
     ledger: &Ledger,
     stopped: &Stopped,
+    holder: Option<&Ledger>,
     by: String,
     ports: &Ports,
     obs: &Observation,
@@ -95,6 +98,10 @@ pub async fn end_hold(
     let restarted = ledger.find_restarted(obs).into_iter();
     let starts = restarted.filter_map(|(node, _)| Some((node.id, *node.started_at.known()?))).collect();
     records.push(Record::Started { starts });
+
+    if let Some(holder) = holder.filter(|_| ledger.suspended.is_some()) {
+        records.extend(ledger.inherit(TS_REBALANCE, holder, obs));
+    }
 
     let is_ours_to_restore = ledger.holds_balancing_for_rows() && ledger.suspended.is_none();
     let mut has_restored = false;

@@ -7,7 +7,7 @@ use kwdb_scale::core::execute::{End, StopReason};
 use kwdb_scale::core::ports::PortErrorKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, State};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, State};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, Which};
 
 use super::{

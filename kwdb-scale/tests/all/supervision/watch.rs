@@ -200,6 +200,44 @@ async fn operation_that_a_person_has_stopped_is_held_and_not_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pause_that_follows_the_hold_keeps_balancing_off_but_no_page_open() {
+    for (has_lost_rows, is_undone) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (world, service, cluster) = watched_site(Kind::Supervisor).await;
+        let person = Cluster::simulated(&world);
+        let id = begin_removal(&world, &person).await.id();
+        let operation = cluster.operation(&id).await.unwrap();
+
+        MEMBERS.iter().for_each(|host| assert!(world.kill(host)));
+        operation.pause().await.unwrap_err();
+        sleep(17 * MINUTE).await;
+        if has_lost_rows {
+            world.cluster().lose_rows(NodeId(2));
+        }
+        MEMBERS.iter().for_each(|host| assert!(world.restart(host)));
+        sleep(20 * MINUTE).await;
+        if has_lost_rows {
+            assert_ne!(service.open(), [""; 0]);
+            cure(&cluster).await;
+            sleep(2 * MINUTE).await;
+        }
+
+        let case = format!("{has_lost_rows}, {is_undone}");
+        assert_eq!(operation.past().await.unwrap().state(), State::Paused, "{case}");
+        assert_eq!((is_balancing_off(&world), service.open()), (true, vec![]), "{case}");
+
+        let operation = cluster.operation(&id).await.unwrap();
+        if is_undone {
+            operation.undo().await.unwrap();
+        } else {
+            operation.resume().await.unwrap().wait().await.unwrap();
+        }
+        sleep(2 * MINUTE).await;
+        assert_eq!((is_balancing_off(&world), service.open()), (false, vec![]), "{case}");
+        cluster.close().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn everyday_copy_that_has_arrived_short_is_found() {
     let (world, service, _cluster) = watched_site(Kind::Supervisor).await;
     let start = SimHost::numbered(5).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);

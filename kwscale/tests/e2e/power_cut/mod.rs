@@ -5,6 +5,7 @@
 pub(crate) mod bits;
 pub(crate) mod grown;
 mod meters;
+pub(crate) mod watched;
 
 use std::collections::BTreeSet;
 use std::process::Command;
