@@ -23,10 +23,10 @@ pub(crate) fn controller_holds_balancing_and_pages_until_the_cure(case: &Case) {
     let synced = site.cut_power();
     before.signal(Signal::KILL);
     let after = start_patient_instance(case, &lab.cluster_file());
+    let began = Instant::now();
     site.start(&["n2", "n3"]);
-    let first_answer = Instant::now();
     case.until("balancing is held", 60, || is_balancing() == Some(false));
-    println!("balancing was held {:?} after the first answer", first_answer.elapsed());
+    println!("balancing was held at most {:?} after the nodes were started", began.elapsed());
 
     std::thread::sleep(Duration::from_secs(60));
     site.start(&["n1"]);
