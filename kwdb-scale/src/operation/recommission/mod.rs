@@ -162,7 +162,7 @@ impl Recommission {
     /// starts it.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] for a node that [was gone](Self::accept_node_was_gone). See also [`Cluster::undo`].
+    /// Returns [`Error::Refused`] for a node that [was gone](Self::accept_node_was_gone). See also [`Cluster::undo_with`].
     pub async fn start_undo(&mut self) -> Result<Option<Operation>, Error> {
         must_not_have_been_gone(&self.were_gone)?;
         if let Some(past) = &self.undoes
@@ -185,7 +185,7 @@ impl Recommission {
     /// continues.
     ///
     /// # Errors
-    /// See [`Cluster::undo`] and [`Cluster::recommission`]. Also returns [`Error::Port`] if the undo stops
+    /// See [`Cluster::undo_with`] and [`Cluster::recommission`]. Also returns [`Error::Port`] if the undo stops
     /// early.
     pub async fn run(mut self) -> Result<Recommissioned, Error> {
         for warning in &self.warnings {
