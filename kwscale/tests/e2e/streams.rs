@@ -1,6 +1,6 @@
 //! A scale-in of a cluster in which a stream is enabled.
 
-use crate::support::{Case, REFUSED, STEP_THAT_EMPTIES_THE_NODE, STOPPED, TestLab, copy_from};
+use crate::support::{Case, NEEDS_PERSON, REFUSED, STEP_THAT_EMPTIES_THE_NODE, TestLab, copy_from};
 
 pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
     let lab = case.gated_lab(4, &["--ranges", "12"]);
@@ -28,7 +28,7 @@ fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) 
     lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);
     lab.release();
 
-    running.end(case).exit(STOPPED).says(&["stream s is enabled", "--accept streams"]);
+    running.end(case).exit(NEEDS_PERSON).says(&["stream s is enabled", "--accept streams"]);
     assert_eq!(lab.status().class(4), "leaving");
 }
 
