@@ -23,8 +23,16 @@ pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -
 
     // The time at the beginning of an id is unique.
     let time = id.split('-').next()?;
-    let interventions = before_giving_way.iter().filter(|entry| is_intervention(&entry.record)).count();
-    is_held.then(|| format!("{time}-{interventions}"))
+    is_held.then(|| format!("{time}-{}", count_interventions(before_giving_way)))
+}
+
+/// A hold for rows is no person's act, and must not void a token that the service has released.
+fn count_interventions(records: &[JournalRecord]) -> usize {
+    let runs = records.chunk_by(|_, next| !next.record.resumes());
+    let is_hold =
+        |entry: &JournalRecord| matches!(entry.record, Record::ResumedTo { purpose: Purpose::Hold, .. });
+    let of_others = runs.filter(|run| !run.first().is_some_and(is_hold));
+    of_others.flatten().filter(|entry| is_intervention(&entry.record)).count()
 }
 
 /// A hold for rows runs an operation that a person has stopped, and so hides that stop from its ledger.

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use super::settings::restore;
 use crate::comparison::{Crash, ShortReplica, describe_loss};
-use crate::journal::{Act, ActResult, End, JournalRecord, Ledger, Purpose, Record, Stopped};
+use crate::journal::{Act, ActResult, End, JournalRecord, Ledger, Purpose, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::Plan;
 use crate::policy::TS_REBALANCE;
-use crate::ports::{PortError, Ports};
+use crate::ports::{PortError, PortErrorKind, Ports};
 use crate::rows::{Query, Rows};
 use crate::warning::{Warning, WarningKind};
 
@@ -117,11 +117,25 @@ pub async fn end_hold(
         has_restored = true;
     }
 
-    let message = format!("it has waited for a cure of the rows, and {PROVEN} now");
-    let stopped = Stopped { next: vec!["resume it".to_owned()], ..Stopped::new(stopped.reason, message) };
-    records.extend([Record::RowsProven { is_complete: true }, Record::Ended { end: End::Stopped(stopped) }]);
+    records.push(Record::RowsProven { is_complete: true });
+    records.push(Record::Ended { end: stop_after_proof(ledger, &records, stopped.reason)? });
     append(ports, records).await?;
     Ok(has_restored)
+}
+
+/// Like any stop, it says what the operation has left changed.
+fn stop_after_proof(ledger: &Ledger, records: &[Record], reason: StopReason) -> Result<End, PortError> {
+    let mut ledger = ledger.clone();
+    for record in records {
+        ledger.apply(record).map_err(|error| PortError::new(PortErrorKind::Malformed, error.to_string()))?;
+    }
+
+    Ok(End::Stopped(Stopped {
+        reason,
+        message: format!("it has waited for a cure of the rows, and {PROVEN} now"),
+        evidence: ledger.standing(reason),
+        next: vec!["resume it".to_owned()],
+    }))
 }
 
 fn as_performed(step: usize, act: Act) -> [Record; 2] {
