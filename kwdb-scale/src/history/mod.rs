@@ -234,7 +234,10 @@ impl History {
     pub(crate) fn lasting_settings_since(&self, id: &str) -> Vec<String> {
         let mut names = Vec::new();
         for entry in self.newer_than(id) {
-            if let Entry::Operation(past) = entry {
+            // The older operation itself may have taken over the hold of a cure, whose only setting that is.
+            if let Entry::Operation(past) = entry
+                && !(past.is_of_rows() && self.has_successor(past))
+            {
                 names.extend(past.ledger.lasting_settings().cloned());
             }
         }
