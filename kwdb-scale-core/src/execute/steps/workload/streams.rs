@@ -10,6 +10,7 @@ use crate::journal::{Record, StopReason, StreamGap};
 use crate::policy::PIPE_HEARTBEAT;
 use crate::rows::StreamRow;
 use crate::topology::NodeId;
+use crate::topology::release::Feature;
 use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
 use crate::words::parse_duration;
@@ -66,7 +67,8 @@ pub(in crate::execute) fn await_capture(
     serving: Timestamp,
 ) -> Option<Verdict> {
     let is_enabled_pipe = |row: &StreamRow| row.is_enabled && row.pipe.is_some();
-    let may_have_pipes = ctx.queried().streams.known().is_none_or(|rows| rows.iter().any(is_enabled_pipe));
+    let may_have_pipes = ctx.plan().capabilities().has(Feature::Pipes)
+        && ctx.queried().streams.known().is_none_or(|rows| rows.iter().any(is_enabled_pipe));
     if !may_have_pipes || ctx.state.is_repair() {
         return None;
     }
