@@ -295,6 +295,7 @@ mod progress;
 mod property;
 mod spec;
 mod text;
+mod time;
 
 #[doc = include_str!("../GUIDE.md")]
 pub mod guide {}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale_core::topology::NodeId;
 
-use crate::supervision::later;
+use crate::time::later;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Downtime {

@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::history::KnownCrash;
 use crate::operation::Stopped;
 use crate::supervision::deaths::{Death, deaths};
-use crate::supervision::later;
+use crate::time::later;
 
 /// The longest pause between two readings that counts as watched, in intervals.
 const MOST_INTERVALS_PER_GAP: u32 = 4;

@@ -70,11 +70,11 @@ use self::reporter::Reporter;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::supervision::Role;
-use crate::supervision::later;
 use crate::supervision::pager::Pager;
 use crate::supervision::reader::Reader;
 use crate::supervision::results::Results;
 use crate::supervision::watch::Watch;
+use crate::time::later;
 
 /// Keeps one cluster at its desired members. The [module](self) has an example.
 ///

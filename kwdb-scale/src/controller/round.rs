@@ -18,9 +18,9 @@ use crate::error::{Error, ErrorReason};
 use crate::history::KnownCrash;
 use crate::operation::Operation;
 use crate::review::SharedRows;
-use crate::supervision::later;
 use crate::supervision::pager::Cause;
 use crate::supervision::watch::IsAllowed;
+use crate::time::later;
 
 /// The number of decisions in one round, if they keep turning out to be outdated.
 const MOST_DECISIONS: usize = 3;
@@ -80,7 +80,9 @@ impl Controller {
             None => appraisal.unknown.is_some() || watched.is_err(),
         });
         let mut alerts = conclusion.alerts.clone();
-        alerts.extend(memory.failure_of(None).and_then(FailureStreak::alert).filter(|_| watched.is_err()));
+        if watched.is_err() {
+            alerts.extend(memory.failure_of(None).and_then(FailureStreak::alert));
+        }
         self.reporter.update_alerts(&mut memory.raised, alerts);
 
         if let Err(error) = &watched

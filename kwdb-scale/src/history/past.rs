@@ -233,7 +233,7 @@ impl Past {
         }
 
         let is_pausing = self.ledger.is_suspending() || self.ledger.is_suspended();
-        let pause = pause.as_ref().filter(|_| !is_pausing);
+        let pause = if is_pausing { None } else { pause.as_ref() };
         let deadline = deadline.as_ref().filter(|deadline| !is_pausing || deadline.at > self.last_record);
 
         let mut pending = Vec::new();
@@ -258,8 +258,10 @@ impl Past {
             return Some((Purpose::Undo, undo.by.clone()));
         }
 
-        let is_pausing = self.ledger.is_suspending() || self.ledger.is_suspended();
-        self.requests.due_pause(now).filter(|_| !is_pausing).map(|pause| (Purpose::Suspend, pause.by))
+        if self.ledger.is_suspending() || self.ledger.is_suspended() {
+            return None;
+        }
+        self.requests.due_pause(now).map(|pause| (Purpose::Suspend, pause.by))
     }
 
     /// Returns `true` for the journal of a cure or of the watch over rows. No other has an empty plan.

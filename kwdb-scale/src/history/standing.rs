@@ -12,6 +12,7 @@ use super::hold::is_held_since_stop;
 use super::initiator::is_controller;
 use super::{History, Past, State};
 use crate::next::Next;
+use crate::time::later;
 
 /// The delays of these setbacks add up to the quarter of an hour after which a controller raises an alert.
 const MOST_SETBACKS: usize = 5;
@@ -47,7 +48,7 @@ impl Standing {
     pub(crate) fn resume_due_at(&self, past: &Past) -> Option<Timestamp> {
         match self.next {
             Next::ResumeAfter(Duration::ZERO) => Some(Timestamp::MIN),
-            Next::ResumeAfter(delay) => Some(past.last_record().checked_add(delay).unwrap_or(Timestamp::MAX)),
+            Next::ResumeAfter(delay) => Some(later(past.last_record(), delay)),
             _ => None,
         }
     }
@@ -261,7 +262,7 @@ impl Past {
         // it seems behind, the reading may just have been slow, so nothing is shifted.
         let ahead_by = observation.server_time.known().map(|time| time.duration_since(now));
         let shift = ahead_by.unwrap_or_default().max(SignedDuration::ZERO);
-        let began = self.began().checked_add(shift).unwrap_or(Timestamp::MAX);
+        let began = later(self.began(), shift);
 
         let gone = self.ledger.plan.gone();
         gone.iter().filter_map(|id| observation.nodes.get(id)).any(|node| {

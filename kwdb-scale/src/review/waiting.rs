@@ -13,6 +13,7 @@ use kwdb_scale_core::request::Request;
 use super::{Review, SharedRows};
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::time::later;
 
 /// The shortest pause between two polls, whatever the policy says.
 const LEAST_PAUSE: SignedDuration = SignedDuration::from_millis(100);
@@ -28,7 +29,7 @@ impl Cluster {
         mut waiting: impl FnMut(&[Finding]),
     ) -> Result<Review, Error> {
         let clock = self.ports().clock;
-        let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
+        let until = later(clock.now(), patience);
 
         loop {
             let review = match self.review_once(request, rows).await {

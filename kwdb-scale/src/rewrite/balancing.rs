@@ -79,7 +79,7 @@ impl Cluster {
         // A pause still needs balancing off, so it takes the setting over.
         let holder = history.balancing_holder(now).filter(|holder| holder.state().has_ended());
         let paused = history.unfinished().into_iter().find(|past| past.ledger().is_suspended());
-        let heir = paused.filter(|_| holder.is_some_and(Past::is_of_rows));
+        let heir = if holder.is_some_and(Past::is_of_rows) { paused } else { None };
 
         let mut has_restored = false;
         if let Some(past) = find_stopped_holder(&history, now).filter(|past| may_end(past)).or(heir)

@@ -8,10 +8,6 @@ pub(crate) mod results;
 mod supervisor;
 pub(crate) mod watch;
 
-use std::time::Duration;
-
-use jiff::Timestamp;
-
 pub use supervisor::Supervisor;
 
 /// A site may have both. Each has notes of its own, so that neither resolves the pages of the other.
@@ -30,9 +26,4 @@ impl Role {
         };
         format!("{kind}-of-{role}/{cluster}")
     }
-}
-
-/// Adds a time that a user has chosen, which may be too long for a timestamp.
-pub(crate) fn later(time: Timestamp, by: Duration) -> Timestamp {
-    time.checked_add(by).unwrap_or(Timestamp::MAX)
 }

@@ -9,10 +9,10 @@ use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::topology::NodeClass;
 
 use super::deaths::deaths;
-use super::later;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::History;
+use crate::time::later;
 
 /// The time after which the ranges are scanned again, although nothing else has changed.
 const SCAN_AFTER: Duration = Duration::from_hours(1);

@@ -10,12 +10,12 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::cure::Cure;
 use kwdb_scale_local::operator;
 
+use super::Role;
 use super::aftermath::{Aftermath, DoubtedRows};
 use super::pager::{Cause, Causes, FAILING, Pager};
 use super::reader::Reader;
 use super::results::Results;
 use super::watch::Watch;
-use super::{Role, later};
 use crate::cluster::Cluster;
 use crate::cluster::journals::damage_error;
 use crate::error::Error;
@@ -24,6 +24,7 @@ use crate::history::{History, Past, Revision, State};
 use crate::next::Next;
 use crate::operation::{Proof, ResumeOptions, Stopped};
 use crate::page::Page;
+use crate::time::later;
 
 /// The journals are read this often. That costs the cluster nothing.
 const INTERVAL: Duration = Duration::from_secs(5);

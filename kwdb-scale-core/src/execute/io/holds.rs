@@ -99,7 +99,9 @@ pub async fn end_hold(
     let starts = restarted.filter_map(|(node, _)| Some((node.id, *node.started_at.known()?))).collect();
     records.push(Record::Started { starts });
 
-    if let Some(holder) = holder.filter(|_| ledger.suspended.is_some()) {
+    if let Some(holder) = holder
+        && ledger.suspended.is_some()
+    {
         records.extend(ledger.inherit(TS_REBALANCE, holder, obs));
     }
 

@@ -11,7 +11,7 @@ use super::Situation;
 use crate::controller::Alert;
 use crate::controller::limits::DAY;
 use crate::history::{Past, initiator};
-use crate::supervision::later;
+use crate::time::later;
 
 /// Something that a person can hold back, by pausing, stopping or undoing an operation that does it.
 #[derive(Clone, Copy)]

@@ -8,7 +8,7 @@ use super::Situation;
 use super::difference::Difference;
 use super::journals::{Task, came_to_nothing, is_by_controller};
 use crate::controller::{Alert, Decision, Wait};
-use crate::supervision::later;
+use crate::time::later;
 
 impl Situation<'_> {
     /// Returns what brings the cluster closer to the desired members. That is one decision, except that an

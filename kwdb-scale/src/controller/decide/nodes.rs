@@ -15,7 +15,7 @@ use crate::controller::memory::only_death;
 use crate::controller::{Alert, Decision, Wait};
 use crate::history::Past;
 use crate::supervision::deaths::{Death, deaths};
-use crate::supervision::later;
+use crate::time::later;
 
 /// When the holder of the liveness range dies, healthy nodes cannot renew their records for some seconds.
 const LONGEST_LAPSE: Duration = Duration::from_secs(60);

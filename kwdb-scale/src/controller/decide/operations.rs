@@ -10,7 +10,7 @@ use crate::history::standing::{Attendant, Standing};
 use crate::history::{Past, State};
 use crate::next::Next;
 use crate::supervision::deaths::deaths;
-use crate::supervision::later;
+use crate::time::later;
 
 impl Situation<'_> {
     /// Returns a decision for each unfinished operation. Only the newest is resumed; the others wait for

@@ -11,7 +11,7 @@ use crate::controller::downtime::Downtime;
 use crate::controller::limits::DAY;
 use crate::controller::{Alert, Decision};
 use crate::supervision::deaths::{Death, deaths};
-use crate::supervision::later;
+use crate::time::later;
 
 impl Situation<'_> {
     /// Returns the alerts for nodes that have been down too long. `on_nodes` is this round's decision about

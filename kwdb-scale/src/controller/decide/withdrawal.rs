@@ -10,7 +10,7 @@ use crate::controller::limits::DAY;
 use crate::controller::memory::only_death;
 use crate::controller::{Alert, Decision};
 use crate::history::{History, Past, State};
-use crate::supervision::later;
+use crate::time::later;
 
 const WITHDRAWALS_PER_DAY: usize = 2;
 /// The number of runs that must have failed. Failures that follow each other quickly need one more.

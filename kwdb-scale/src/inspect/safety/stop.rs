@@ -5,7 +5,6 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Retry};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
@@ -21,6 +20,7 @@ use crate::cluster::Cluster;
 use crate::cluster::identity::greet_member;
 use crate::error::Error;
 use crate::review::OnWait;
+use crate::time::later;
 
 const VACUUM_UNKNOWN: &str = "it is unknown whether a vacuum runs";
 
@@ -119,7 +119,7 @@ impl Cluster {
     pub async fn ok_to_stop<'a>(&self, request: impl Into<StopRequest<'a>>) -> Result<Answer, Error> {
         let StopRequest { nodes, ignores_streams, accepted, patience, mut on_wait } = request.into();
         let clock = self.ports().clock;
-        let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
+        let until = later(clock.now(), patience);
 
         loop {
             let objections = match self.ok_to_stop_now(&nodes, ignores_streams, &accepted).await {

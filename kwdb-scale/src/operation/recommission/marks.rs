@@ -17,6 +17,7 @@ use super::{must_not_have_been_gone, was_removed_as_gone};
 use crate::access::{expected, no_journal};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
+use crate::time::later;
 
 /// # Keeping a node that is leaving
 impl Cluster {
@@ -127,7 +128,7 @@ impl Cluster {
 
         let clock = self.ports().clock;
         let policy = self.policy();
-        let until = clock.now().checked_add(policy.act_deadline).unwrap_or(Timestamp::MAX);
+        let until = later(clock.now(), policy.act_deadline);
 
         let named = nodes.iter().filter_map(|id| first.nodes.get(id));
         let mut awaiting_heartbeat = Vec::from_iter(named.filter(|node| node.is_drained()).cloned());
@@ -171,7 +172,7 @@ impl Cluster {
     /// Polls until an observation shows no mark on the nodes, because the flag spreads by gossip.
     async fn await_cleared_marks(&self, nodes: &[NodeId], clock: &dyn Clock) -> Result<Observation, Error> {
         let policy = self.policy();
-        let until = clock.now().checked_add(policy.act_deadline).unwrap_or(Timestamp::MAX);
+        let until = later(clock.now(), policy.act_deadline);
 
         loop {
             let observation = self.observe().await?;

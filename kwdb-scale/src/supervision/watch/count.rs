@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::initiator::watch_name;
 use crate::history::note::Note;
-use crate::supervision::later;
+use crate::time::later;
 
 const LOCK_POLL: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_mins(3);

@@ -256,9 +256,10 @@ impl Round<'_> {
 
     /// Returns the ranges that KWDB has moved by itself, if there are any.
     async fn read_moves(&self, watched: &Watched, history: &History) -> Result<Option<Subject>, Error> {
-        let Some(&until) = self.nodes.server_time.known().filter(|_| self.are_moves_due(watched)) else {
+        let Some(&until) = self.nodes.server_time.known() else { return Ok(None) };
+        if !self.are_moves_due(watched) {
             return Ok(None);
-        };
+        }
 
         let mut moved = BTreeSet::new();
         if let Some(since) = watched.moves_read_until {
