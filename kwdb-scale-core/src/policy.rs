@@ -130,9 +130,8 @@ pub struct Policy {
     /// Time limit for the members to detect that a stopped node is down. Its liveness expires within 9 or
     /// 15 s.
     pub removed_deadline: SignedDuration,
-    /// Time that a node must stay down after its liveness expires before it counts as removed, since a
-    /// service manager may restart it. If its host shows that the process has exited, this time plus 7.5 s
-    /// after the exit is enough, because liveness never expires sooner.
+    /// Time that a node must stay down before it counts as removed, since a service manager may restart it. It
+    /// begins with the exit that its host shows, or else when its liveness expires.
     #[serde(skip_serializing_if = "is_default_stays_down")]
     pub stays_down: SignedDuration,
     /// Total time limit for rebalancing ranges and leases. Any imbalance that remains is reported, but is not
@@ -144,7 +143,8 @@ pub struct Policy {
     /// Interval between polls of cheap facts, shortened if something is due sooner. Scans of the meta ranges
     /// are spaced further apart, so that they take at most a tenth of the time.
     pub poll: SignedDuration,
-    /// Number of samples that must agree that a node is empty, or that the cluster is balanced or healthy.
+    /// Number of samples that must agree that a node is empty. One is enough if every member has shown the node's
+    /// mark for as long as the samples take, and the admin RPC confirms it.
     pub samples: u32,
     /// Minimum interval between two such samples, on the server's clock.
     pub sample_spacing: SignedDuration,
@@ -185,6 +185,13 @@ impl Default for Policy {
             list_ranges: 10,
             min_disk_percent: MIN_DISK_PERCENT,
         }
+    }
+}
+
+impl Policy {
+    /// Returns the time for which samples must agree, by the servers' clocks.
+    pub(crate) fn sampling_time(&self) -> SignedDuration {
+        self.sample_spacing.saturating_mul(i32::try_from(self.samples.saturating_sub(1)).unwrap_or(i32::MAX))
     }
 }
 

@@ -25,7 +25,7 @@ use crate::touch::touch_ranges;
 ///
 /// Cloning is cheap, and clones share their connections. Each node has one connection, on which queries run
 /// one at a time. It is reopened if it is lost, and closed after a query times out or after two to four idle
-/// minutes. A [`Query::Touch`] opens up to eight more while it runs.
+/// minutes. A [`Query::Canary`] has a second one, and a [`Query::Touch`] opens up to eight more while it runs.
 ///
 /// If a seed is slow to respond, the source connects to the other seeds in parallel, so several unresponsive
 /// seeds cost no more time than one. The [first query](Query::Cluster) abandons an unresponsive seed after 2
@@ -44,7 +44,15 @@ struct Inner {
     awaited_seeds: BTreeSet<Address>,
     connector: Connector,
     deadline: Duration,
-    nodes: Mutex<HashMap<Address, Arc<Slot>>>,
+    nodes: Mutex<HashMap<(Address, Lane), Arc<Slot>>>,
+}
+
+/// One of the connections to a node.
+#[derive(Clone, Copy, Eq, Hash, PartialEq)]
+enum Lane {
+    Main,
+    /// A read of a user's table can take seconds, and the guard must not wait behind it.
+    Canary,
 }
 
 /// Time without a response from a seed after which the other seeds are connected to in parallel. An
@@ -151,9 +159,9 @@ impl SqlSource {
         self.inner.deadline
     }
 
-    fn slot(&self, gateway: &Address) -> Arc<Slot> {
+    fn slot(&self, gateway: &Address, lane: Lane) -> Arc<Slot> {
         let mut nodes = self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = nodes.entry(gateway.clone()).or_insert_with(|| {
+        let slot = nodes.entry((gateway.clone(), lane)).or_insert_with(|| {
             let slot = Arc::default();
             tokio::spawn(close_when_idle(Arc::downgrade(&slot)));
             slot
@@ -163,14 +171,25 @@ impl SqlSource {
 
     /// Runs a statement within the deadline. `what` names it in logs and errors.
     async fn query_text(&self, gateway: &Address, what: &str, sql: &str) -> Result<TextRows, PortError> {
+        self.query_text_on(Lane::Main, gateway, what, sql).await
+    }
+
+    async fn query_text_on(
+        &self,
+        lane: Lane,
+        gateway: &Address,
+        what: &str,
+        sql: &str,
+    ) -> Result<TextRows, PortError> {
         let began = Instant::now();
         // An observation begins with `Query::Cluster`. It need not wait for a silent seed if another one
         // responds.
         let is_first_query = what == statement::name(&Query::Cluster);
 
         // On timeout, dropping the future also drops and closes the connection that awaits the response.
-        let answer =
-            self.within_deadline(gateway, what, self.query_with_retries(gateway, sql, is_first_query)).await;
+        let answer = self
+            .within_deadline(gateway, what, self.query_with_retries(lane, gateway, sql, is_first_query))
+            .await;
 
         let ms = began.elapsed().as_millis();
         match &answer {
@@ -244,7 +263,7 @@ impl SqlSource {
         let (sender, answers) = mpsc::unbounded_channel();
         for seed in self.inner.seeds.iter().filter(|seed| *seed != gateway) {
             // `slot` is the mutex around this seed's connection. Skip the seed if another task is using it.
-            let Ok(mut state) = self.slot(seed).try_lock_owned() else { continue };
+            let Ok(mut state) = self.slot(seed, Lane::Main).try_lock_owned() else { continue };
             if state.connection.as_ref().is_some_and(Connection::is_usable) {
                 let _ = sender.send(());
                 continue;
@@ -270,12 +289,13 @@ impl SqlSource {
     /// transaction conflict, or if a reused connection was dead.
     async fn query_with_retries(
         &self,
+        lane: Lane,
         gateway: &Address,
         sql: &str,
         is_first_query: bool,
     ) -> Result<TextRows, PortError> {
         let connector = &self.inner.connector;
-        let slot = self.slot(gateway);
+        let slot = self.slot(gateway, lane);
         let mut state = slot.lock().await;
         state.is_idle = false;
         // A background attempt to connect has just failed. Report that instead of waiting for another.
@@ -388,7 +408,11 @@ impl FactSource for SqlSource {
             return self.within_deadline(gateway, what, self.touch(gateway, what, &keys_sql)).await;
         }
 
-        let text = self.query_text(gateway, what, &statement::sql(query)).await?;
+        let lane = match query {
+            Query::Canary { .. } | Query::CommitLatencies | Query::WaitingClients => Lane::Canary,
+            _ => Lane::Main,
+        };
+        let text = self.query_text_on(lane, gateway, what, &statement::sql(query)).await?;
         statement::parse(query, gateway, &text.columns, &text.rows).map_err(|error| {
             let source = error.clone();
             let kind = PortError::from(error).kind();

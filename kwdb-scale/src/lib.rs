@@ -312,7 +312,7 @@ pub mod files {
 #[cfg(feature = "sim")]
 pub mod sim {
     pub use kwdb_scale_sim::memory::*;
-    pub use kwdb_scale_sim::model::{Config, Link, Security, TableSpec};
+    pub use kwdb_scale_sim::model::{Config, Link, Load, Security, TableSpec};
 }
 /// Access to hosts over SSH. See [`ClusterBuilder::ssh`].
 #[cfg(feature = "ssh")]

@@ -33,10 +33,10 @@ pub use checks::copies_series;
 pub use checks::survives_loss_of_a_zone;
 pub use checks::{Check, FALSE_NULLS_CHECK, catalogue, risks};
 pub(crate) use checks::{
-    FlagConflict, Input, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, UNKNOWN_JOBS, When,
-    advise_longer_counts, advise_rewrite, balances_series, describe_unknown_jobs, enables_unit,
+    FlagConflict, Input, MAY_RESTART_CHECKS, OldDataOf, REBALANCE_LIMIT, SERIES_DISK_CHECKS, UNKNOWN_JOBS,
+    When, advise_longer_counts, advise_rewrite, balances_series, describe_unknown_jobs, enables_unit,
     flag_conflicts, ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off,
-    switches_repair_on,
+    switches_repair_on, time_budget_for_higher_rate,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;

@@ -14,7 +14,7 @@ use crate::ports::{
     Gateway, HostFacts, Means, PortErrorKind, ProcessState, Readiness, StopNode,
 };
 use crate::rows::Query;
-use crate::topology::{Address, HostName, NodeId, RangeId};
+use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 use crate::util::canonical;
 use crate::util::schema::{self, ReadError};
 use crate::warning::Warning;
@@ -71,8 +71,8 @@ pub(super) struct Look {
     /// Requests to start. They may outlast this poll: report each answer in the [`Looked`] of this poll or of
     /// a later one.
     pub nudges: Vec<Nudge>,
-    /// Maximum number of concurrent requests.
-    pub nudges_at_once: usize,
+    /// The canary's queries. They may outlast this poll too, and replace those that are still running.
+    pub probe: Option<Probe>,
     /// Actions with an unknown outcome. The poll checks whether they are still running.
     pub begun: Vec<(Act, Begun)>,
     /// Ranges whose nudges are to be cancelled, without an answer.
@@ -135,6 +135,21 @@ pub(super) struct Nudge {
 /// The result of a [`Nudge`]: the server's answer, or the error.
 pub(super) type Nudged = Result<Enqueued, (PortErrorKind, String)>;
 
+/// The queries of one [`Reading`], each with its gateway.
+pub(super) type Probe = Vec<(Address, Query)>;
+
+pub(super) type Probed = Result<Reading, (PortErrorKind, String)>;
+
+/// The latencies that the canary has measured in one go.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Reading {
+    pub reads: Vec<SignedDuration>,
+    /// Empty if they were not due.
+    pub commits: Vec<(StoreId, SignedDuration)>,
+    /// The statements of clients that the gateways were running.
+    pub waiting_clients: u64,
+}
+
 /// The decommission status of nodes, or the error. `Ok(None)` if the port cannot read the status.
 pub(super) type Statuses = Result<Option<Vec<DecommissionStatus>>, String>;
 
@@ -169,6 +184,8 @@ pub(super) struct Looked {
     pub can_nudge: bool,
     /// The answers to nudges that have arrived since the last poll.
     pub nudged: Vec<(RangeId, Nudged)>,
+    /// The result of a [`Look::probe`], if it has arrived since the last poll.
+    pub probed: Option<Probed>,
     /// Shortest response time of a liveness query, which costs the server almost nothing.
     pub quickest: Option<SignedDuration>,
     /// For each action in [`Look::begun`], a description of what is still running, or `Known(None)` if

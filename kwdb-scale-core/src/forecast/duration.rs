@@ -10,8 +10,8 @@
 //! | the overhead of each replica change, which dominates for small ranges | 8 replicas a second |
 //! | the bytes | those of the store that receives the most, at `kv.snapshot_recovery.max_rate`, or `kv.snapshot_rebalance.max_rate` for balance |
 //!
-//! Fixed waits are added: the samples that must agree, and the time until the other members consider a
-//! stopped node gone. They depend on the policy and the release.
+//! Fixed waits are added: what is left of the samples that must agree, and the time until a stopped node counts
+//! as gone. They depend on the policy and the release.
 //!
 //! An earlier removal of similar size on the same cluster scales the estimate: if it took twice as long as
 //! the formula predicts, so will the next one.
@@ -29,7 +29,7 @@ use jiff::SignedDuration;
 
 use super::bytes::Amount;
 use super::data::{Move, Moves};
-use super::measured::{Measured, sampling_time};
+use super::measured::Measured;
 use crate::assess::{balances_series, may_wait_for_new_node};
 use crate::fact::Fact;
 use crate::observation::gone::{all_aware_from, time_until_dead};
@@ -48,14 +48,18 @@ const SCAN_ROUND: f64 = 600.0;
 /// Scanner rounds until every range has been visited. A range may be visited just before the mark, and then
 /// last in the next round.
 const SCAN_ROUNDS: f64 = 1.8;
+/// The part of those rounds that a balance needs, because any ranges will do for it.
+const SCAN_TO_BALANCE: f64 = 0.6;
 /// Replicas a second that leave a node when we request the moves. Measured at 6 to 13 on a real V3.2.1 whose
 /// nodes shared two processors.
 const MOVES_PER_SECOND: f64 = 8.0;
+/// The same while the clients' latency limits the requests.
+const ADAPTIVE_MOVES_PER_SECOND: f64 = 6.0;
 /// Seconds on the caller's clock until [`Pace::Tail`] detects that the scanners have slowed down.
 const HURRY_AFTER: f64 = 30.0;
 /// Fraction of the scanners' time that [`Pace::Tail`] takes to fill a new node. It depends on when progress
 /// slows down, and was measured between 0.1 and 0.4.
-const TAIL_FILL_FRACTION: f64 = 0.22;
+const TAIL_FILL_FRACTION: f64 = 0.12;
 /// Number of remaining replicas from which [`Pace::Tail`] requests the moves immediately.
 const TAIL_REPLICAS: f64 = 32.0;
 /// Factor by which copies take longer than the rate implies, because receivers are sometimes idle.
@@ -63,14 +67,15 @@ const IDLE_FACTOR: f64 = 1.75;
 /// The same factor if we request the moves.
 const IDLE_FACTOR_WITH_REQUESTS: f64 = 1.3;
 /// Seconds for a node to start and to join.
-const JOIN_SECONDS: f64 = 10.0;
+const JOIN_SECONDS: f64 = 4.0;
 /// Seconds for a node to end its process.
 const QUIT_SECONDS: f64 = 2.0;
 /// Seconds for all the queries and commands of an operation.
 const COMMAND_SECONDS: f64 = 1.5;
-/// Seconds between a node's reports of its counts, and so the minimum spacing of the samples in a wait for
-/// balance.
-const STATUS_INTERVAL: f64 = 10.0;
+/// Seconds until the members miss the gossip of a node that has exited.
+const GOSSIP_SECONDS: f64 = 4.0;
+/// Factor by which [`Pace::Adaptive`] is assumed to raise KWDB's rate. It lies between 1 and 8.
+const ADAPTIVE_RATE_FACTOR: u64 = 2;
 
 /// The parameters that determine how fast replicas move, by the servers' clocks.
 struct Speed {
@@ -105,6 +110,7 @@ impl Speed {
                 seconds_by_scanner(step.replicas).min(seconds_with_requests)
             }
             Pace::Full => step.replicas / MOVES_PER_SECOND,
+            Pace::Adaptive => step.replicas / ADAPTIVE_MOVES_PER_SECOND,
         };
 
         let idle_factor = if self.pace == Pace::Server { IDLE_FACTOR } else { IDLE_FACTOR_WITH_REQUESTS };
@@ -155,18 +161,20 @@ pub(super) fn estimate(
         Fact::Known(series) => *series as f64 / bytes_to_copy.max(1.0),
         Fact::Unknown(_) => moves.series,
     };
-    let speed_under = |setting| mixed_speed(rate.unwrap_or_else(|| obs.rate(setting)), series_fraction);
     // Nudges need the admin RPC. Without it, ranges move at the servers' own pace.
-    let lacks_rpc = matches!(obs.means, Some(Means::CommandLine { .. }));
-    let possible = |pace| if lacks_rpc { Pace::Server } else { pace };
+    let possible = |pace| if lacks_rpc(obs) { Pace::Server } else { pace };
+    let speed_under = |setting, pace| {
+        let rate = rate.unwrap_or_else(|| expected_rate(obs, plan, setting, possible(pace)));
+        mixed_speed(rate, series_fraction)
+    };
     let speed = Speed {
         pace: possible(plan.removal_pace()),
-        rate: speed_under(RECOVERY_RATE),
+        rate: speed_under(RECOVERY_RATE, plan.removal_pace()),
         bytes_per_replica: bytes_to_copy / moves.replicas().max(1.0),
         hurry_after: hurry_after(plan.drops_replicas(), measured),
     };
-    let balance_speed =
-        Speed { pace: possible(plan.request.options.pace), rate: speed_under(REBALANCE_RATE), ..speed };
+    let pace = plan.request.options.pace;
+    let balance_speed = Speed { pace: possible(pace), rate: speed_under(REBALANCE_RATE, pace), ..speed };
     let (factor, basis) = correction_from_history(&speed, moves, plan.drops_replicas(), measured)
         .unwrap_or_else(|| {
             let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };
@@ -175,6 +183,17 @@ pub(super) fn estimate(
 
     let model = Model { speed, balance_speed, removal_factor: factor, until_repair, clock: measured.clock };
     (Fact::Known(seconds_by_step(obs, plan, moves, &model)), basis)
+}
+
+fn lacks_rpc(obs: &Observation) -> bool {
+    matches!(obs.means, Some(Means::CommandLine { .. }))
+}
+
+fn expected_rate(obs: &Observation, plan: &Plan, setting: &str, pace: Pace) -> u64 {
+    let has_default =
+        matches!(obs.setting(setting), Fact::Known(Some(value)) if plan.is_default(setting, value));
+    let factor = if pace == Pace::Adaptive && has_default { ADAPTIVE_RATE_FACTOR } else { 1 };
+    obs.rate(setting).saturating_mul(factor)
 }
 
 /// The duration of one step, on the caller's clock.
@@ -216,7 +235,7 @@ struct Model {
 fn seconds_by_step(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -> Vec<Seconds> {
     let Model { speed, balance_speed, removal_factor, until_repair, clock } = model;
     let policy = &plan.policy;
-    let sampling = sampling_time(policy).as_secs_f64();
+    let sampling = policy.sampling_time().as_secs_f64();
     let release = obs.capabilities();
     let expiry = f64::from(release.liveness_expiry_secs());
 
@@ -228,7 +247,7 @@ fn seconds_by_step(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model)
     let mut grown = moves.grown.iter();
     let mut spread_between = moves.spread_between.iter();
     let mut follows_stop = false;
-    for step in &plan.steps {
+    for (index, step) in plan.steps.iter().enumerate() {
         seconds.push(match step {
             Step::Join { .. } => {
                 let copying = grown.next().map_or(0.0, |step| speed.seconds(step));
@@ -237,17 +256,23 @@ fn seconds_by_step(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model)
             Step::AwaitEmpty { .. } | Step::AwaitRepair { .. } => {
                 let copying = emptied.next().map_or(0.0, |step| removal_factor * speed.seconds(step));
                 // A repair waits until every member counts the stores as dead, and copies ranges meanwhile.
-                on_servers(copying.max(*until_repair), sampling)
+                let moving = copying.max(*until_repair);
+                // With the admin RPC, the time of the samples begins at the mark of a live node.
+                let overlaps = matches!(step, Step::AwaitEmpty { .. }) && !lacks_rpc(obs);
+                on_servers(moving, if overlaps { (sampling - moving).max(0.0) } else { sampling })
             }
             Step::AwaitBalance => {
                 let spread = spread_between.next().unwrap_or(&moves.spread);
                 let copying =
                     seconds_to_balance(balance_speed, spread, moves, balances_series(obs, &plan.request));
-                let reporting = STATUS_INTERVAL * f64::from(policy.samples.saturating_sub(1));
-                on_servers(copying, sampling.max(reporting))
+                on_servers(copying, 0.0)
             }
             // Nodes that are stopped in a row share the wait for their liveness to expire.
             Step::Stop { .. } if follows_stop => on_servers(0.0, QUIT_SECONDS),
+            Step::Stop { node } if plan.may_skip_expiry(index, *node) => {
+                let staying_down = policy.stays_down.as_secs_f64().max(GOSSIP_SECONDS / clock);
+                Seconds { moving: 0.0, other: QUIT_SECONDS / clock + staying_down }
+            }
             Step::Stop { .. } => {
                 // On average, a quarter of `expiry` has passed since the last heartbeat.
                 let mut stop = on_servers(0.0, QUIT_SECONDS + expiry * 0.75);
@@ -267,8 +292,11 @@ fn seconds_by_step(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model)
 fn seconds_to_balance(speed: &Speed, spread: &Move, moves: &Moves, balances_series: bool) -> f64 {
     let by_scanners_alone = Speed { pace: Pace::Server, ..*speed }.seconds(spread);
     match speed.pace {
-        // Time-series ranges cannot be nudged, and this pace nudges no others until they have moved.
-        Pace::Tail if balances_series && moves.unrequested > 0.0 => by_scanners_alone,
+        // Time-series ranges cannot be nudged, and these paces nudge no others until they have moved.
+        Pace::Tail | Pace::Adaptive if balances_series && moves.unrequested > 0.0 => by_scanners_alone,
+        Pace::Server => {
+            speed.seconds(&Move { replicas_per_node: spread.replicas_per_node * SCAN_TO_BALANCE, ..*spread })
+        }
         Pace::Tail => speed.seconds(spread).max(by_scanners_alone * TAIL_FILL_FRACTION),
         _ => speed.seconds(spread).max(by_scanners_alone * moves.unrequested),
     }
@@ -333,8 +361,8 @@ fn correction_from_history(
     };
     let expected: f64 = moves.emptied.iter().map(|step| speed.seconds(&scale_to_former(step))).sum();
 
-    // Convert the duration to the servers' clocks, and leave out the samples that confirmed the empty nodes.
-    let took = former.took.as_secs_f64() * measured.clock - former.samples.as_secs_f64();
+    // Convert the duration to the servers' clocks.
+    let took = former.took.as_secs_f64() * measured.clock;
     let factor = (took.max(1.0) / expected.max(1.0)).clamp(0.1, 10.0);
     let basis = format!(
         "the removal of {} ({} replicas in {})",

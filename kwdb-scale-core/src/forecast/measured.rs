@@ -9,7 +9,6 @@ use crate::journal::{Act, ActResult, JournalRecord, Record};
 use crate::observation::Observation;
 use crate::observation::volume::sample_query;
 use crate::plan::{Plan, Step};
-use crate::policy::Policy;
 use crate::request::Pace;
 use crate::rows::{BlocksRow, MoveRow, Query, RangeKind, Rows, SizeRow, TableRow};
 use crate::topology::ClusterId;
@@ -119,9 +118,6 @@ pub struct Former {
     pub pace: Pace,
     /// `true` if ranges dropped replicas that a smaller cluster does not need, which copies nothing.
     pub drops: bool,
-    /// The part of `took` that was spent on samples to confirm that the nodes were empty, by the servers'
-    /// clocks.
-    pub samples: SignedDuration,
 }
 
 impl Former {
@@ -176,12 +172,6 @@ impl Former {
             took,
             pace: plan.removal_pace(),
             drops: plan.drops_replicas(),
-            samples: sampling_time(&plan.policy) * i32::try_from(batches).ok()?,
         })
     }
-}
-
-/// Returns the time for which samples must agree, by the servers' clocks.
-pub(super) fn sampling_time(policy: &Policy) -> SignedDuration {
-    policy.sample_spacing * i32::try_from(policy.samples.saturating_sub(1)).unwrap_or(i32::MAX)
 }

@@ -11,6 +11,7 @@ mod observer;
 pub(crate) mod reach;
 mod seeds;
 mod series;
+mod settling;
 mod survey;
 
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub use self::survey::survey;
 use crate::assess::details::{Details, QueriedFacts};
 use crate::observation::Observation;
 use crate::observation::roll_call::{self, RollCall};
-use crate::ports::{CertificateControl, FactSource, NodeLifecycle, Ports};
+use crate::ports::{CertificateControl, Clock, FactSource, NodeLifecycle, Ports};
 use crate::request::{Inventory, Request};
 use crate::topology::release::Defect;
 use crate::topology::{NodeClass, NodeId};
@@ -45,6 +46,7 @@ impl Ports {
         let options = ObserveOptions {
             request: Some(request.clone()),
             certificates: self.certificates.clone(),
+            clock: Some(self.clock.clone()),
             ..ObserveOptions::default()
         };
         let mut observation = observe(&*self.facts, Some(&*self.lifecycle), &options).await?;
@@ -64,6 +66,9 @@ pub struct ObserveOptions {
     pub certificates: Option<Arc<dyn CertificateControl>>,
     /// Tracks the hosts that have not answered yet, for a caller that times out.
     pub awaited: Awaited,
+    /// With a clock, the observation waits for up to 20 s until KWDB shows the end of a change that has just
+    /// finished. Until then, a removed node would count as leaving.
+    pub clock: Option<Arc<dyn Clock>>,
 }
 
 /// Observes the cluster. Reads everything through one gateway, and the membership through up to two others.

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use super::calls::{fetch_reply, follow_up_query};
 use super::gateways::{AvoidedGateways, Primary, choose_primary, greet_seeds, other_gateways};
 use super::seeds::Turns;
+use super::settling::await_reports;
 use super::{ObserveError, ObserveOptions, SeedRules};
 use crate::observation::{Observation, Reply, full_survey, view_survey};
 use crate::ports::{FactSource, PortError, PortErrorKind};
@@ -77,6 +78,18 @@ impl<'a> Observer<'a> {
     /// # Errors
     /// As [`observe`](super::observe).
     pub async fn cluster(self, options: &ObserveOptions) -> Result<Observation, ObserveError> {
+        let observation = self.read_cluster(options).await?;
+        match &options.clock {
+            Some(clock)
+                if await_reports(self.facts, &**clock, &observation, options.request.as_ref()).await =>
+            {
+                self.read_cluster(options).await
+            }
+            _ => Ok(observation),
+        }
+    }
+
+    async fn read_cluster(self, options: &ObserveOptions) -> Result<Observation, ObserveError> {
         let noting = options.awaited.noting_errors(self.facts);
         let observer = Observer { facts: &noting, rules: self.rules };
         let request = options.request.as_ref();

@@ -28,11 +28,11 @@ impl Plan {
         !self.gone().is_empty()
     }
 
-    /// Returns the pace at which replicas leave nodes. The ranges of a dead node lack a replica, so a repair
+    /// Returns the pace at which replicas leave nodes, or are added to ranges that lack one. The ranges of a dead node lack a replica, so a repair
     /// has the full pace unless the caller has chosen the server's.
     pub(crate) fn removal_pace(&self) -> Pace {
         match self.request.options.pace {
-            Pace::Tail if self.marks_dead_nodes() => Pace::Full,
+            Pace::Tail | Pace::Adaptive if self.marks_dead_nodes() => Pace::Full,
             chosen => chosen,
         }
     }

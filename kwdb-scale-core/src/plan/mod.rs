@@ -17,6 +17,7 @@ mod refusal;
 mod rows;
 mod series;
 mod start;
+mod stops;
 mod text;
 
 use std::collections::BTreeSet;
@@ -147,7 +148,7 @@ pub enum Step {
         /// Addresses of the members to join. Never empty.
         join: Vec<Address>,
     },
-    /// Wait until ranges and leases are spread evenly, or nothing moves any more.
+    /// Wait until the ranges are spread evenly, or nothing moves any more.
     AwaitBalance,
     /// Set the decommissioning bit of these nodes, in one call.
     Mark {

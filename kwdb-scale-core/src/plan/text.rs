@@ -235,7 +235,7 @@ impl fmt::Display for StepLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pace = match self.plan.request.options.pace {
             Pace::Server => ", at KWDB's own pace",
-            Pace::Tail => "",
+            Pace::Tail | Pace::Adaptive => "",
             Pace::Full => ", asking KWDB to move ranges at once if the admin RPC is available",
         };
 

@@ -210,7 +210,7 @@ impl Change {
         self
     }
 
-    /// Sets whether the operation waits at its end until ranges and leases are balanced. By default it does. It always
+    /// Sets whether the operation waits at its end until the ranges are balanced. By default it does. It always
     /// waits between [batches](Self::batch) of new nodes.
     ///
     /// Applies to changes that add nodes.

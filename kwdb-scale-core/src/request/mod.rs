@@ -390,8 +390,8 @@ impl fmt::Display for Certificates {
 /// leaving nodes, to ranges that need another replica because a node joined, and to the wait for balance.
 ///
 /// A store's scanner visits its ranges slowly, so with little data a change spends nearly all its time
-/// waiting for it. The pace changes only the timing: the allocator still decides which replicas move, where,
-/// and at what rate. Without a [`ReplicateQueue`](crate::ports::ReplicateQueue), every pace behaves like
+/// waiting for it. The pace changes only the timing: the allocator still decides which replicas move, and
+/// where. Without a [`ReplicateQueue`](crate::ports::ReplicateQueue), every pace behaves like
 /// `Server`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -401,11 +401,15 @@ pub enum Pace {
     /// Ask for large ranges while a store that could receive one is idle. Ask for small ranges when few are
     /// left, or when they move at less than half the earlier rate. If time-series ranges cannot be requested,
     /// as before V3.2.0, the wait for balance asks only after the new nodes have their share of those.
-    #[default]
     Tail,
     /// Ask from the start. If time-series ranges cannot be requested, new nodes then get fewer of them,
     /// because balancing ends sooner.
     Full,
+    /// Ask from the start, for as many ranges at once as the clients' latency allows. Large relational ranges
+    /// also get a higher rate, unless a person has chosen one. While the latency is unknown, this behaves like
+    /// `Server`. If time-series ranges cannot be requested, the wait for balance is that of `Tail`.
+    #[default]
+    Adaptive,
 }
 
 /// Handling of a change while a stream is enabled.
@@ -455,7 +459,7 @@ pub struct Options {
     pub redistribution: Redistribution,
     /// The last step of a scale-in.
     pub finish: Finish,
-    /// If `true`, a scale-out waits once, at the end, until ranges and leases are balanced.
+    /// If `true`, a scale-out waits once, at the end, until the ranges are balanced.
     pub await_balance: bool,
     /// If `true`, a decommissioned node is drained (`node drain`) in a separate step before it is stopped.
     pub drain: bool,
@@ -541,7 +545,7 @@ impl Default for Options {
             drain: false,
             old_data: OldData::Refuse,
             certificates: Certificates::Present,
-            pace: Pace::Tail,
+            pace: Pace::default(),
             batch: None,
             install: None,
             rate: None,

@@ -129,6 +129,19 @@ pub enum Query {
         /// The time of the earliest change to report, by the cluster's clocks.
         since: Timestamp,
     },
+    /// Reads one row, and returns none of its values. The caller measures how long that takes.
+    ///
+    /// A source should give this query and the next two a connection of their own, so that no other waits for them.
+    Canary {
+        /// The database and the name of a time-series table. Without one, a system table is read.
+        table: Option<(String, String)>,
+    },
+    /// The time that each store has recently needed to commit its Raft log, as the 75th percentile from
+    /// `kwdb_internal.kv_store_status`. Every write waits for that.
+    CommitLatencies,
+    /// The number of statements that other applications are running on the gateway, from
+    /// `kwdb_internal.node_queries`.
+    WaitingClients,
 }
 
 /// The rows that answer a [`Query`]. The variant matches the query.
@@ -182,6 +195,12 @@ pub enum Rows {
     Tables(Vec<TableRow>),
     /// Answer to [`Query::RangeLog`].
     RangeLog(RangeLog),
+    /// Answer to [`Query::Canary`].
+    Canary,
+    /// Answer to [`Query::CommitLatencies`].
+    CommitLatencies(Vec<LatencyRow>),
+    /// Answer to [`Query::WaitingClients`].
+    WaitingClients(u64),
 }
 
 impl Rows {
@@ -515,6 +534,15 @@ pub struct AbandonedRow {
     pub range_id: RangeId,
     /// The time of the removal.
     pub at: Option<Timestamp>,
+}
+
+/// See [`Query::CommitLatencies`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct LatencyRow {
+    /// The store.
+    pub store_id: StoreId,
+    /// The latency. `None` if the store has committed nothing lately.
+    pub took: Option<SignedDuration>,
 }
 
 /// See [`Query::RangeLog`].

@@ -9,7 +9,7 @@
 //! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.4.0 (CockroachDB 20.1). All
 //! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings`, `system.kwdb_pipes`, the
 //! ids in `system.zones`, `information_schema`, `SHOW DISTRIBUTION`, `SHOW CREATE DATABASE` and
-//! `get_range_count`. All except [`Query::Cluster`] and [`Query::RowCounts`] require the admin role.
+//! `get_range_count`. Only [`Query::Canary`] reads a user's table. All except [`Query::Cluster`] and [`Query::RowCounts`] require the admin role.
 //!
 //! `kwdb_internal.ranges` is never used, because it contacts every leaseholder and hangs on an unavailable
 //! range. `ranges_no_leases` scans only the meta ranges. It lists learners and voters, including the incoming
@@ -17,6 +17,7 @@
 //! single count of zero does not prove that a store is empty, and callers take several samples.
 
 mod cell;
+mod latencies;
 mod row;
 mod tables;
 pub mod touch;
@@ -133,6 +134,9 @@ pub fn name(query: &Query) -> &'static str {
         Query::Blocks(_) => "time-series blocks",
         Query::Touch { .. } => "touch of ranges",
         Query::RowCounts(_) => "rows of replicas",
+        Query::Canary { .. } => "canary",
+        Query::WaitingClients => "waiting clients",
+        Query::CommitLatencies => "latencies of commits",
     }
 }
 
@@ -225,6 +229,9 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::RangeLog { .. } => {
             &["server_time", "present", "oldest", "retention", "range_id", "changed_at"]
         }
+        Query::Canary { .. } => &["server_time", "present"],
+        Query::WaitingClients => &["server_time", "present", "statements"],
+        Query::CommitLatencies => &["server_time", "present", "store_id", "nanos"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
         Query::LeasesOf(_) | Query::Touch { .. } => &["server_time", "present", "range_id", "lease_store"],
@@ -325,6 +332,9 @@ fn subquery_and_order(query: &Query) -> (String, &'static str) {
         Query::StartFlags => (SELECT_START_FLAGS.to_owned(), "r.node_id"),
         Query::Streams => (SELECT_STREAMS.to_owned(), "r.name"),
         Query::Pipes => (SELECT_PIPES.to_owned(), "r.name"),
+        Query::Canary { table } => (latencies::select_canary(table.as_ref()), "r.present"),
+        Query::WaitingClients => (latencies::SELECT_WAITING_CLIENTS.to_owned(), "r.statements"),
+        Query::CommitLatencies => (latencies::SELECT_COMMITS.to_owned(), "r.store_id"),
     }
 }
 
@@ -574,6 +584,9 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Connections,
         Query::Retentions,
         Query::Tables,
+        Query::CommitLatencies,
+        Query::WaitingClients,
+        Query::Canary { table: latencies::table_of_canary(text) },
     ];
     candidates.extend(guess_queries_with_arguments(text));
 
@@ -684,6 +697,9 @@ pub fn parse<C: AsRef<str>>(
         Query::RangeLog { .. } => Rows::RangeLog(row::parse_range_log(&table)?),
         Query::Connections => Rows::Connections(table.parse_rows(row::parse_connections)?),
         Query::Statements => Rows::Statements(table.parse_rows(row::parse_statements)?),
+        Query::Canary { .. } => Rows::Canary,
+        Query::CommitLatencies => Rows::CommitLatencies(table.parse_rows(latencies::parse)?),
+        Query::WaitingClients => Rows::WaitingClients(head.required_number("statements")?),
     };
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
 }
@@ -752,6 +768,9 @@ fn encode_cells(rows: &Rows) -> Vec<Vec<Option<String>>> {
         Rows::RowCounts(rows) => rows.iter().map(row::row_count_cells).collect(),
         Rows::Columns(rows) => rows.iter().map(row::column_cells).collect(),
         Rows::Tables(rows) => rows.iter().map(tables::cells).collect(),
+        Rows::Canary => Vec::new(),
+        Rows::WaitingClients(count) => vec![vec![Some(count.to_string())]],
+        Rows::CommitLatencies(rows) => rows.iter().map(latencies::cells).collect(),
         Rows::Retentions(ids) => ids.iter().map(|id| vec![Some(id.to_string())]).collect(),
         Rows::RangeLog(log) => row::range_log_cells(log),
         Rows::Abandoned(rows) => rows
@@ -803,17 +822,21 @@ fn parse_literals(text: &str) -> Option<Vec<String>> {
 
 /// Splits off the SQL string with which `text` begins. For `'it''s', 'b'`, returns `it's` and `, 'b'`.
 fn split_first_literal(text: &str) -> Option<(String, &str)> {
-    let mut rest = text.strip_prefix('\'')?;
+    split_quoted(text, '\'')
+}
+
+fn split_quoted(text: &str, quote: char) -> Option<(String, &str)> {
+    let mut rest = text.strip_prefix(quote)?;
     let mut value = String::new();
     loop {
-        let (piece, after_quote) = rest.split_once('\'')?;
+        let (piece, after_quote) = rest.split_once(quote)?;
         value.push_str(piece);
 
-        // A quote ends the literal unless it is doubled.
-        let Some(after_second_quote) = after_quote.strip_prefix('\'') else {
+        // A quote ends the text unless it is doubled.
+        let Some(after_second_quote) = after_quote.strip_prefix(quote) else {
             return Some((value, after_quote));
         };
-        value.push('\'');
+        value.push(quote);
         rest = after_second_quote;
     }
 }

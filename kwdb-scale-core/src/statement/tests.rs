@@ -247,6 +247,10 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::Blocks("d".into()),
         Query::Touch { stores: vec![StoreId(4)], ranges: vec![RangeId(7)], limit: 20 },
         Query::RangeLog { since: "2027-01-05T10:00:00.1234567Z".parse().unwrap() },
+        Query::Canary { table: None },
+        Query::Canary { table: Some(("it's".into(), "a \"t\"".into())) },
+        Query::CommitLatencies,
+        Query::WaitingClients,
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))

@@ -13,6 +13,9 @@ use crate::request::{
 };
 use crate::topology::HostName;
 
+/// The pace of a stored request that names none. It was the default of the releases that omitted it.
+const UNSTATED_PACE_OF_REQUEST: Pace = Pace::Tail;
+
 /// A goal and its options, in the form that they have in JSON.
 #[derive(Debug, Deserialize, Serialize)]
 struct StoredChange {
@@ -55,7 +58,7 @@ struct OuterOptions {
     #[serde(skip_serializing_if = "is_default")]
     certificates: Certificates,
     #[serde(skip_serializing_if = "is_default")]
-    pace: Pace,
+    pace: Option<Pace>,
     #[serde(skip_serializing_if = "is_default")]
     batch: Option<NonZeroU32>,
 }
@@ -88,8 +91,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl StoredChange {
-    fn new(goal: Goal, options: Options) -> Self {
-        let (options, wrapped) = split(options);
+    fn new(goal: Goal, options: Options, unstated_pace: Pace) -> Self {
+        let (options, wrapped) = split(options, unstated_pace);
 
         let mut goal = StoredGoal::from(goal);
         if !is_default(&wrapped) {
@@ -98,21 +101,21 @@ impl StoredChange {
         Self { goal, options }
     }
 
-    fn into_parts(self) -> (Goal, Options) {
+    fn into_parts(self, unstated_pace: Pace) -> (Goal, Options) {
         let (goal, wrapped) = self.goal.unwrap_options();
-        (goal, join(self.options, wrapped))
+        (goal, join(self.options, wrapped, unstated_pace))
     }
 }
 
 impl Serialize for Change {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        StoredChange::new(self.goal.clone(), self.options.clone()).serialize(serializer)
+        StoredChange::new(self.goal.clone(), self.options.clone(), Pace::default()).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Change {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (goal, options) = StoredChange::deserialize(deserializer)?.into_parts();
+        let (goal, options) = StoredChange::deserialize(deserializer)?.into_parts(Pace::default());
         Ok(Self { goal, options })
     }
 }
@@ -120,7 +123,7 @@ impl<'de> Deserialize<'de> for Change {
 impl Serialize for Request {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { operation, inventory, options } = self.clone();
-        let StoredChange { goal, options } = StoredChange::new(operation, options);
+        let StoredChange { goal, options } = StoredChange::new(operation, options, UNSTATED_PACE_OF_REQUEST);
         StoredRequest { operation: goal, inventory, options }.serialize(serializer)
     }
 }
@@ -128,7 +131,8 @@ impl Serialize for Request {
 impl<'de> Deserialize<'de> for Request {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let StoredRequest { operation, inventory, options } = StoredRequest::deserialize(deserializer)?;
-        let (operation, options) = StoredChange { goal: operation, options }.into_parts();
+        let (operation, options) =
+            StoredChange { goal: operation, options }.into_parts(UNSTATED_PACE_OF_REQUEST);
         Ok(Self { operation, inventory, options })
     }
 }
@@ -167,11 +171,11 @@ impl StoredGoal {
 
 impl Default for OuterOptions {
     fn default() -> Self {
-        split(Options::default()).0
+        split(Options::default(), Pace::default()).0
     }
 }
 
-fn split(options: Options) -> (OuterOptions, WrappedOptions) {
+fn split(options: Options, unstated_pace: Pace) -> (OuterOptions, WrappedOptions) {
     let Options {
         redistribution,
         finish,
@@ -192,13 +196,14 @@ fn split(options: Options) -> (OuterOptions, WrappedOptions) {
     let streams = if accepted.remove(STREAMS_RISK) { Streams::Ignore } else { Streams::Refuse };
     let short_replicas =
         if accepted.remove(SHORT_REPLICAS_RISK) { ShortReplicas::Ignore } else { ShortReplicas::Refuse };
+    let pace = (pace != unstated_pace).then_some(pace);
     (
         OuterOptions { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch },
         WrappedOptions { streams, install, rate, hooks, take_over, unlisted_gone, short_replicas, accepted },
     )
 }
 
-fn join(outer: OuterOptions, wrapped: WrappedOptions) -> Options {
+fn join(outer: OuterOptions, wrapped: WrappedOptions, unstated_pace: Pace) -> Options {
     let OuterOptions { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch } =
         outer;
     let WrappedOptions {
@@ -220,7 +225,7 @@ fn join(outer: OuterOptions, wrapped: WrappedOptions) -> Options {
         drain,
         old_data,
         certificates,
-        pace,
+        pace: pace.unwrap_or(unstated_pace),
         batch,
         install,
         rate,
@@ -243,9 +248,33 @@ mod tests {
             format!(r#"{{"with_options":{{"goal":{{"scale_in":{{"nodes":[]}}}},"options":{wrapped}}}}}"#);
 
         let stored: StoredChange = serde_json::from_str(&format!(r#"{{"goal":{goal}}}"#)).unwrap();
-        let (read_goal, options) = stored.into_parts();
+        let (read_goal, options) = stored.into_parts(Pace::default());
 
         assert_eq!(Vec::from_iter(&options.accepted), ["count-crashed", "replica-rows", "streams"]);
-        assert_eq!(serde_json::to_string(&StoredChange::new(read_goal, options).goal).unwrap(), goal);
+        assert_eq!(
+            serde_json::to_string(&StoredChange::new(read_goal, options, Pace::default()).goal).unwrap(),
+            goal
+        );
+    }
+
+    #[test]
+    fn request_without_a_pace_keeps_the_former_default_and_its_text() {
+        let change = Change::remove(["n4"]).pace(Pace::Tail);
+        let request =
+            Request { operation: change.goal, inventory: Inventory::default(), options: change.options };
+
+        let text = serde_json::to_string(&request).unwrap();
+
+        assert!(!text.contains("pace"), "{text}");
+        assert_eq!(serde_json::from_str::<Request>(&text).unwrap(), request);
+    }
+
+    #[test]
+    fn change_without_a_pace_gets_the_default() {
+        let change: Change = serde_json::from_str(r#"{"goal":{"scale_in":{"nodes":[]}}}"#).unwrap();
+        assert_eq!(change.options.pace, Pace::Adaptive);
+
+        let text = serde_json::to_string(&change.pace(Pace::Tail)).unwrap();
+        assert_eq!(serde_json::from_str::<Change>(&text).unwrap().options.pace, Pace::Tail);
     }
 }

@@ -174,7 +174,9 @@ impl FactSource for SimFacts {
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         self.world.connect_to_node(gateway, STATEMENT_TIMEOUT).await?;
-        self.world.advance(QUERY_DURATION);
+        let is_canary = matches!(query, Query::Canary { .. });
+        let duration = if is_canary { self.world.cluster().read_latency() } else { QUERY_DURATION };
+        self.world.advance(duration);
         self.world.cluster().apply_side_effects_of(query);
 
         let counting = self.world.cluster().time_to_count(query);

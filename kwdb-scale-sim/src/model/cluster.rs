@@ -8,7 +8,7 @@ use kwdb_scale_core::rows::{JobRow, StoreRow, StreamRow};
 use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId, StartMode, StoreId};
 
-use super::config::Config;
+use super::config::{Config, Load};
 use super::hold::Hold;
 use super::network::Network;
 use super::settings::ParsedSettings;
@@ -98,6 +98,7 @@ pub struct Cluster {
     /// The time until which `VACUUM TS DATABASES` runs.
     pub(crate) vacuum_until: Nanos,
     pub(crate) connections_per_node: u64,
+    pub(crate) load: Load,
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Attributes of all stores of the node at each RPC address.
@@ -158,6 +159,7 @@ impl Cluster {
             series_files_kept_for: 0,
             vacuum_until: 0,
             connections_per_node: 0,
+            load: Load::default(),
             start_flags: BTreeMap::new(),
             disk_sizes: BTreeMap::new(),
             attributes: BTreeMap::new(),

@@ -116,6 +116,30 @@ impl Default for Config {
     }
 }
 
+/// The room that the clients leave for copies. The default is an idle cluster on fast machines.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Load {
+    /// The time that a read takes while no replica is being copied.
+    pub read: Duration,
+    /// The time that each running copy adds to that.
+    pub read_per_copy: Duration,
+    /// The rate of relational copies, in bytes a second, above which their receiver commits slowly.
+    pub spare_disk_rate: u64,
+    /// The statements that each node is running at any time.
+    pub waiting_clients: u64,
+}
+
+impl Default for Load {
+    fn default() -> Self {
+        Self {
+            read: Duration::from_millis(12),
+            read_per_copy: Duration::from_micros(500),
+            spare_disk_rate: u64::MAX,
+            waiting_clients: 0,
+        }
+    }
+}
+
 /// Periods and delays, taken from the source of V3.2.1 or measured on it. For a pair, each value is drawn
 /// uniformly between the two.
 #[derive(Clone, Debug)]

@@ -49,6 +49,7 @@ mod hold;
 mod idle;
 mod lifecycle;
 mod links;
+mod load;
 mod membership;
 mod network;
 mod pool;
@@ -75,7 +76,7 @@ use std::sync::{Arc, Mutex};
 pub use cluster::Cluster;
 #[cfg(target_os = "linux")]
 pub(crate) use cluster::uuid;
-pub use config::{Config, Security, Timings};
+pub use config::{Config, Load, Security, Timings};
 pub use enqueue::{Enqueue, EnqueueRun};
 pub use hold::Gate;
 pub(crate) use hold::Hold;

@@ -50,6 +50,9 @@ impl Cluster {
             Query::Moves { .. } => {
                 Rows::Moves(contacted.into_iter().map(|range| self.move_row(range)).collect())
             }
+            Query::Canary { .. } => Rows::Canary,
+            Query::WaitingClients => Rows::WaitingClients(self.load.waiting_clients),
+            Query::CommitLatencies => self.commit_latency_rows(),
             Query::Sizes => self.size_rows(),
             Query::Abandoned => self.abandoned_rows(),
             Query::RangeLog { since } => Rows::RangeLog(self.range_log_since(*since)),

@@ -364,7 +364,7 @@ fn admin_table(query: &Query) -> Option<&'static str> {
     match query {
         Query::Liveness => Some("gossip_liveness"),
         Query::Nodes => Some("gossip_nodes"),
-        Query::Stores | Query::Sizes => Some("kv_store_status"),
+        Query::Stores | Query::Sizes | Query::CommitLatencies => Some("kv_store_status"),
         Query::Ranges
         | Query::RangesOn { .. }
         | Query::Moves { .. }

@@ -64,14 +64,13 @@ async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timelin
     }
 }
 
-/// The scale-in takes 10 s to confirm, by three readings, that the node is empty. It then stops the node, and
-/// waits until it has stayed down and its liveness has expired, 15 s after its last heartbeat.
+/// The scale-in needs up to 10 s to confirm that the node is empty. It then stops the node, and waits until that
+/// has stayed down for 5 s.
 #[tokio::test]
-async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
+async fn scale_in_ends_within_17_seconds_after_the_node_is_empty() {
     let nodes = 5;
     let leaving = [5];
-    // The two waits add up to about 25 s. The exact time depends on when heartbeats and polls occur.
-    let expected_seconds = 23.5..=29.0;
+    let expected_seconds = 5.0..=17.0;
 
     for seed in sweep(1..=6) {
         let took = timeline_of_scale_in(seed, nodes, &leaving).await.seconds_after_empty();

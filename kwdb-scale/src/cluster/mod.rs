@@ -332,6 +332,7 @@ impl Cluster {
             request: request.cloned(),
             certificates: ports.certificates.clone(),
             awaited: awaited.clone(),
+            clock: Some(ports.clock.clone()),
         };
 
         let rules = self.seed_rules(&ports).await;

@@ -8,10 +8,10 @@ pub(super) const SHORTEST_MEASUREMENT: f64 = 5.0;
 const SMALLEST_SAMPLE: f64 = 0.02;
 /// By default, KWDB leaves a store alone that has this part of its share.
 const FULL_ENOUGH: f64 = 0.95;
-/// The seconds between two reports of a store, from which the counts of a spread come.
-const STATUS_INTERVAL: f64 = 10.0;
-/// The seconds for which a spread goes on after its last move: the stores report late, and several samples must agree.
-const SETTLING: f64 = 32.0;
+/// The seconds between two counts of a spread.
+const COUNT_INTERVAL: f64 = 2.0;
+/// The seconds for which a spread goes on after its last move, until KWDB has declined further ones.
+const SETTLING: f64 = 5.0;
 
 #[derive(Clone, Copy)]
 pub(super) enum Count {
@@ -128,7 +128,7 @@ impl Moves {
             // The forecast knows of pauses, such as that of a repair until the stores count as dead.
             Count::Emptying { .. } => for_the_rest(took + unchanged.min(overdue)),
             Count::Spreading { ends: None, .. } => {
-                let unreported = unchanged.min(STATUS_INTERVAL);
+                let unreported = unchanged.min(COUNT_INTERVAL);
                 for_the_rest(took + unchanged - unreported) - unreported
             }
             // Near the end of a spread, the longer no range arrives, the fewer will.

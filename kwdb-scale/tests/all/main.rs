@@ -8,6 +8,7 @@ mod controller;
 mod controller_journals;
 mod diagnosis;
 mod distance;
+mod evidence;
 mod flags;
 mod forecast;
 mod free_space;
@@ -30,6 +31,7 @@ mod next;
 mod ok_to_stop;
 mod outage;
 mod outage_report;
+mod pace;
 mod pipes;
 mod preflight;
 #[path = "../../../kwdb-scale-core/src/testing/property.rs"]

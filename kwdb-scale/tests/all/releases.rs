@@ -198,12 +198,10 @@ async fn node_that_the_members_cannot_call_back_stops_the_join_within_a_minute()
 async fn node_that_exits_just_after_it_has_joined_is_reported_at_once() {
     let (world, cluster) = plant("V3.4.0", 3);
     let plan = cluster.plan(Change::add(["n9"])).await.unwrap();
-    let listed_at = OnceLock::new();
     world.when(
-        move |model| {
-            let rows = model.rows(&SimHost::numbered(1).address, &Query::Liveness).unwrap().rows;
-            let is_listed = matches!(rows, Rows::Liveness(rows) if rows.len() > 3);
-            is_listed && model.now().duration_since(*listed_at.get_or_init(|| model.now())).as_secs() >= 2
+        |model| {
+            let rows = model.rows(&SimHost::numbered(1).address, &Query::Nodes).unwrap().rows;
+            matches!(rows, Rows::Nodes(rows) if rows.len() > 3)
         },
         |model| assert!(model.kill_node(&SimHost::numbered(9).address)),
     );

@@ -113,6 +113,12 @@ pub(crate) enum Feature {
     SlowScanner,
     /// Each query takes a round trip of this many milliseconds.
     Distance(u64),
+    /// Each copy delays the clients' reads by this many milliseconds.
+    BusyClients(u64),
+    /// No disk bears more than KWDB's own rate of copies.
+    SlowDisks,
+    /// The canary gets no answer in every other minute.
+    SilentCanary,
 }
 
 /// The users of the library. Each has separate journals, unless they share a store.
@@ -328,6 +334,7 @@ pub(crate) enum Flag {
     Delete,
     ServerPace,
     FullPace,
+    TailPace,
     BatchOfOne,
     IgnoreStreams,
     IgnoreShort,
@@ -352,6 +359,7 @@ impl Flag {
             Self::MoveAside => change.old_data(OldData::MoveAside),
             Self::Delete => change.old_data(OldData::Delete),
             Self::ServerPace => change.pace(Pace::Server),
+            Self::TailPace => change.pace(Pace::Tail),
             Self::FullPace => change.pace(Pace::Full),
             Self::BatchOfOne => change.batch(NonZeroU32::MIN),
             Self::IgnoreStreams => change.streams(Streams::Ignore),

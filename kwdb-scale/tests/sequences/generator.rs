@@ -31,6 +31,7 @@ pub(crate) struct Generator {
     risks: Random,
     /// Likewise chooses where the job of the pipe runs.
     pipe: Random,
+    pace: Random,
     shared_cuts: Random,
     turns_left: usize,
 }
@@ -50,6 +51,7 @@ impl Generator {
             risks: Random::new(seed.rotate_left(24) ^ 7),
             shared_cuts: Random::new(seed.rotate_left(28) ^ 12),
             pipe: Random::new(seed.rotate_left(20) ^ 11),
+            pace: Random::new(seed.rotate_left(44) ^ 14),
             turns_left,
         }
     }
@@ -98,6 +100,14 @@ impl Generator {
         } else if !features.contains(&Feature::OldRelease) {
             features.extend(release.subset(&[(Feature::Release("V3.3.0"), 20), (Feature::Pipe, 40)]));
         }
+
+        let mut load = Random::new(self.seed.rotate_left(36) ^ 13);
+        let delay = load.one_of([2, 15]);
+        features.extend(load.subset(&[
+            (Feature::BusyClients(delay), 40),
+            (Feature::SlowDisks, 25),
+            (Feature::SilentCanary, 20),
+        ]));
         Setup { seed: self.seed, members, features }
     }
 
@@ -285,7 +295,8 @@ impl Generator {
         ]);
 
         flags.push(self.random.one_of([Flag::MoveAside, Flag::Delete]));
-        flags.extend(self.random.one_of([None, Some(Flag::ServerPace), Some(Flag::FullPace)]));
+        let asking_pace = self.pace.one_of([None, None, Some(Flag::TailPace), Some(Flag::FullPace)]);
+        flags.extend(self.random.one_of([None, Some(Flag::ServerPace), asking_pace]));
         if self.random.below(8) < 3 {
             flags.push(self.random.one_of([Flag::OffDuring, Flag::OffDuring, Flag::RedistributionOff]));
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kwdb_scale::core::plan::Step;
-use kwdb_scale::core::policy::{RECOVERY_RATE, TIME_UNTIL_DEAD, TS_REBALANCE};
+use kwdb_scale::core::policy::{RECOVERY_RATE, TIME_BUDGET, TIME_UNTIL_DEAD, TS_REBALANCE};
 use kwdb_scale::{End, StopReason};
 
 use crate::action::{Feature, Flag, Goal, Setup};
@@ -33,6 +33,7 @@ outcomes![
     OneByOneDone,
     OffDuringDone,
     OddRateRestored,
+    RaisedRateRestored,
     DeadTimeRestored,
     Undone,
     Paused,
@@ -88,6 +89,9 @@ fn reached_when_done(operation: &Tracked, setup: &Setup) -> Vec<Outcome> {
     }
     if restores(&plan.steps, RECOVERY_RATE) && setup.has(Feature::OddRate) {
         outcomes.push(Outcome::OddRateRestored);
+    }
+    if plan.request.options.rate.is_none() && operation.ledger.restored.contains(TIME_BUDGET) {
+        outcomes.push(Outcome::RaisedRateRestored);
     }
     outcomes
 }

@@ -130,6 +130,9 @@ impl FactSource for Watched {
         self.probe.travel().await;
         self.probe.cut_if_due();
         self.probe.check_guard();
+        if matches!(query, Query::Canary { .. }) {
+            self.probe.silence_canary().await?;
+        }
 
         let answer = self.probe.call(Call::Reads, self.inner.facts.fetch(gateway, query)).await?;
         self.probe.after_answer(&answer);

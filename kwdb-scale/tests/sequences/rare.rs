@@ -3,8 +3,8 @@
 use kwdb_scale::NodeId;
 
 use crate::action::{
-    Action, Action::*, Call::*, Command::*, Course, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Flaw,
-    Goal::*, Host, Interruption::*, Moment::*, Operator::*, Sequence, Setup,
+    Action, Action::*, Call::*, Command::*, Course, Course::*, Cut::*, Fault::*, Feature::*, Flag, Flag::*,
+    Flaw, Goal::*, Host, Interruption::*, Moment::*, Operator::*, Sequence, Setup,
 };
 use crate::runner::{Case, listed};
 
@@ -28,6 +28,8 @@ pub(crate) fn all() -> Vec<Case> {
         two_members_lose_rows_as_a_node_is_marked,
         job_and_reboot_fall_into_comparisons,
         copies_arrive_short_in_every_round,
+        copies_arrive_short_at_the_tail_pace,
+        copies_arrive_short_at_the_servers_pace,
         repairs_displace_the_last_parts_of_others,
         repairs_end_beside_a_short_replica,
         recommission_fails_during_a_shutdown,
@@ -253,10 +255,22 @@ fn job_and_reboot_fall_into_comparisons() -> Sequence {
 }
 
 fn copies_arrive_short_in_every_round() -> Sequence {
+    rounds_with_short_copies(&[OneByOne])
+}
+
+fn copies_arrive_short_at_the_tail_pace() -> Sequence {
+    rounds_with_short_copies(&[OneByOne, TailPace])
+}
+
+fn copies_arrive_short_at_the_servers_pace() -> Sequence {
+    rounds_with_short_copies(&[OneByOne, ServerPace])
+}
+
+fn rounds_with_short_copies(flags: &[Flag]) -> Sequence {
     let mut actions = Vec::new();
     for (old, new) in [([1, 2], [4, 5]), ([3, 4], [6, 7]), ([5, 6], [8, 9])] {
         let goal = Replace(old.map(NodeId).into(), new.map(Host).into());
-        actions.extend([Turn(Alice), Plan(goal, vec![OneByOne]), Start(Undisturbed), Wait(120)]);
+        actions.extend([Turn(Alice), Plan(goal, flags.to_vec()), Start(Undisturbed), Wait(120)]);
     }
 
     Sequence {

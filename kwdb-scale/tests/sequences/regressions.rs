@@ -639,7 +639,7 @@ fn new_node_of_a_crashed_change_is_removed() -> Sequence {
                 vec![OneByOne, MoveAside, FullPace, BatchOfOne],
             ),
             Wait(5),
-            Start(Interrupted(AfterSeconds(24), Crash)),
+            Start(Interrupted(AfterSeconds(10), Crash)),
             Wait(20),
             Turn(Alice),
             Tell(0, Resume, Interrupted(InRecord { after: 0, is_stored: true }, Crash)),

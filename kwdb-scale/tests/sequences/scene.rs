@@ -8,7 +8,7 @@ use kwdb_scale::core::policy::{REBALANCE_THRESHOLD, RECOVERY_RATE};
 use kwdb_scale::core::ports::Ports;
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::sim::{Config, MemStore, SimHost, TableSpec, World};
+use kwdb_scale::sim::{Config, Load, MemStore, SimHost, TableSpec, World};
 use kwdb_scale::{Cluster, ClusterBuilder, NodeId, Unfinished};
 
 use crate::Checked;
@@ -211,6 +211,8 @@ fn start_cluster(setup: &Setup) -> World {
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
     }
 
+    world.cluster().set_load(load_of(setup));
+
     world.advance(Duration::from_secs(900));
     if setup.has(Feature::ShortCopies) {
         world.cluster().set_short_copy_chance(0.5);
@@ -220,6 +222,21 @@ fn start_cluster(setup: &Setup) -> World {
         world.cluster().set_setting(REBALANCE_THRESHOLD, "0.3").unwrap();
     }
     world
+}
+
+fn load_of(setup: &Setup) -> Load {
+    let mut load = Load::default();
+    for feature in &setup.features {
+        match feature {
+            Feature::BusyClients(milliseconds) => {
+                load.read_per_copy = Duration::from_millis(*milliseconds);
+                load.waiting_clients = 2;
+            }
+            Feature::SlowDisks => load.spare_disk_rate = 16 << 20,
+            _ => {}
+        }
+    }
+    load
 }
 
 fn create_tables(world: &World, setup: &Setup) {

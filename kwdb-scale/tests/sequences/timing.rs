@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::core::plan::Step;
+use kwdb_scale::core::ports::{PortError, PortErrorKind};
 use kwdb_scale::core::rows::{Answer, Query, RangeKind, Rows};
 use kwdb_scale::{Address, NodeId};
 
@@ -34,6 +35,16 @@ impl Probe {
             // The simulator's own wait, for which its clock moves in small steps.
             self.world.wait_for_answer(arrival).await;
         }
+    }
+
+    pub(crate) async fn silence_canary(&self) -> Result<(), PortError> {
+        let is_odd_minute = self.world.now().as_second() / 60 % 2 == 1;
+        if !self.setup.has(crate::action::Feature::SilentCanary) || !is_odd_minute {
+            return Ok(());
+        }
+
+        self.world.wait_for_answer(self.world.now() + Duration::from_secs(15)).await;
+        Err(PortError::new(PortErrorKind::Deadline, "the test lets the canary hang"))
     }
 
     pub(crate) fn after_answer(&self, answer: &Answer) {

@@ -82,7 +82,7 @@ pub(crate) struct RequestOptions {
         global = true,
         value_enum,
         value_name = "HOW",
-        default_value = "tail",
+        default_value = "adaptive",
         help_heading = "Moving data"
     )]
     pub(crate) pace: PaceArg,
@@ -215,6 +215,8 @@ pub(crate) enum PaceArg {
     Tail,
     /// From the start.
     Full,
+    /// From the start, as far as the clients' latency allows.
+    Adaptive,
 }
 
 impl From<PaceArg> for Pace {
@@ -223,6 +225,7 @@ impl From<PaceArg> for Pace {
             PaceArg::Server => Self::Server,
             PaceArg::Tail => Self::Tail,
             PaceArg::Full => Self::Full,
+            PaceArg::Adaptive => Self::Adaptive,
         }
     }
 }
@@ -524,6 +527,7 @@ fn non_default_options(options: &Options) -> Vec<String> {
         (redistribution == Redistribution::Off, "--redistribution off"),
         (redistribution == Redistribution::OffDuring, "--redistribution off-during"),
         (pace == Pace::Server, "--pace server"),
+        (pace == Pace::Tail, "--pace tail"),
         (pace == Pace::Full, "--pace full"),
     ];
 

@@ -61,7 +61,11 @@ pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub(crate) use jobs::{UNKNOWN_JOBS, describe_unknown_jobs};
 pub use localities::survives_loss_of_a_zone;
-pub(crate) use rate::time_budget;
+/// The warnings that the owner of a leaving node's process is not known, so that something may restart it.
+pub(crate) const MAY_RESTART_CHECKS: [&str; 3] =
+    [processes::PROCESS_SERVICE.name, processes::PROCESS_UNSEEN.name, owner::PROCESS_OWNER_UNREPORTED.name];
+
+pub(crate) use rate::{time_budget, time_budget_for_higher_rate};
 pub(super) use releases::UNKNOWN_RELEASE;
 pub use replica_rows::copies_series;
 pub(crate) use replica_rows::{advise_longer_counts, advise_rewrite};

@@ -5,6 +5,7 @@ use jiff::SignedDuration;
 use super::{Check, Input, Problem, Severities};
 use crate::assess::{Context, Severity};
 use crate::fact::Fact;
+use crate::observation::Observation;
 use crate::policy::{RATE_SETTINGS, REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET, is_default};
 use crate::words::size;
 
@@ -102,16 +103,20 @@ fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
 /// KWDB derives a copy's timeout from the rate. Time-series copies ignore the rate, so with a shorter timeout
 /// they could fail on every attempt.
 pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
-    let current_rate = cx.obs.rate(REBALANCE_RATE);
     let requested_rate = cx.request.options.rate?;
-    if requested_rate.bytes_per_second() <= current_rate {
+    if requested_rate.bytes_per_second() <= cx.obs.rate(REBALANCE_RATE) {
         return None;
     }
-    let Fact::Known(Some(budget_text)) = cx.obs.setting(TIME_BUDGET) else { return None };
+    time_budget_for_higher_rate(cx.obs, largest_replica_bytes(cx))
+}
+
+pub(crate) fn time_budget_for_higher_rate(obs: &Observation, largest_replica: Option<u64>) -> Option<String> {
+    let current_rate = obs.rate(REBALANCE_RATE);
+    let Fact::Known(Some(budget_text)) = obs.setting(TIME_BUDGET) else { return None };
     let current_budget: SignedDuration = budget_text.parse().ok()?;
 
     // Double the size, because ranges grow during the operation.
-    let largest = largest_replica_bytes(cx).unwrap_or(0).max(FULL_RANGE).saturating_mul(2);
+    let largest = largest_replica.unwrap_or(0).max(FULL_RANGE).saturating_mul(2);
     // This is the timeout that KWDB gives the largest copy at the current rate: `SLOWDOWN` times its
     // duration.
     let minutes = (largest / current_rate).saturating_mul(SLOWDOWN).div_ceil(60);

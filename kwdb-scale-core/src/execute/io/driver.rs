@@ -274,7 +274,7 @@ impl Driver {
         };
 
         if let Input::Looked(looked) | Input::Checked(looked, _) = &mut input {
-            looked.nudged = self.requests.take_answers();
+            self.requests.hand_answers_to(looked);
         }
         self.report(input);
     }

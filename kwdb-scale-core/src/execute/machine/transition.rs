@@ -211,10 +211,10 @@ impl Transition<'_> {
         sight::add_roll_call(state, self.at, &mut look);
         silent_hosts::limit_searches(state, self.at, &mut look);
 
-        let via = state.gateways(self.at).first().map(|gateway| gateway.sql_address.clone());
-        state.requests.add_to(&mut look, self.at, via.as_ref());
+        let members = Vec::from_iter(state.gateways(self.at).iter().map(|member| member.sql_address.clone()));
+        state.requests.add_to(&mut look, self.at, &members);
         if state.stage == Stage::Step
-            && let Some(via) = &via
+            && let Some(via) = members.first()
         {
             state.sleepers.add_to(&mut look, self.at, via);
         }
@@ -247,7 +247,8 @@ impl Transition<'_> {
         // forward.
         if let Some(rest) = self.state.schedule.end_rest() {
             let has_news = self.state.witnesses.roll_call().has_changed_since(&previous_roll_call)
-                || !looked.nudged.is_empty();
+                || !looked.nudged.is_empty()
+                || looked.probed.is_some();
             return if has_news { self.poll() } else { self.rest(rest.until, rest.wait) };
         }
 
@@ -274,6 +275,10 @@ impl Transition<'_> {
         self.state.roster.update(&self.state.ledger, &obs);
         self.state.comparisons.note_ranges(&obs);
         self.state.requests.expire(self.at, &obs);
+        // A read of torn files can crash a node. A count would have done that first, and under supervision.
+        if !self.state.ledger.counts.is_empty() {
+            self.state.requests.canary.choose_table(&obs, looked);
+        }
         self.state.sleepers.record_answers(self.at, looked);
         self.state.sleepers.add_ranges_of_gone(&self.state.ledger.plan, &obs);
 

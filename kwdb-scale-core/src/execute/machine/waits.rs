@@ -13,6 +13,8 @@ use crate::util::time::later;
 /// Interval between polls while ranges drop replicas, and when the leaving nodes are almost empty.
 const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
 const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_millis(20);
+/// The first interval after an action. Most show their effect at once.
+const AFTER_ACTION: SignedDuration = SignedDuration::from_millis(250);
 const POLLS_PER_CHECK: i32 = 3;
 
 /// Returns the time limit of the current step, or of another stage of the run, such as an undo. It is longer
@@ -55,6 +57,12 @@ pub(super) fn timed_out(state: &State, waiting_for: &str) -> Stopped {
 /// due.
 pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
     let mut interval = usual_interval(state);
+    if let Some(acted) = state.timers.acted_at()
+        && !state.is_guarding()
+    {
+        // Each wait is as long as all before it together.
+        interval = interval.min(at.duration_since(acted).max(AFTER_ACTION).max(scan_pause(state)));
+    }
     if let Some(wake) = state.schedule.wake() {
         interval = interval.min(wake.duration_since(at)).max(SHORTEST_INTERVAL);
     }

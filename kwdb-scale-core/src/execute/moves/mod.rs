@@ -1,5 +1,7 @@
 //! Replicas that KWDB is moving, and our requests to move them sooner.
 
+mod adaptive;
+pub(super) mod canary;
 pub(super) mod copies;
 mod leaders;
 pub(super) mod lists;
@@ -9,5 +11,6 @@ pub(super) mod receivers;
 pub(super) mod requests;
 pub(super) mod sizes;
 pub(super) mod sleepers;
+mod throttle;
 pub(super) mod urgent;
 pub(super) mod watch;

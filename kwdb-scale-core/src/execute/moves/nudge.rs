@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::adaptive::Adaptation;
 use super::lists::{ListLimit, has_list_failed, listed_moves};
 use super::permission::{self, is_balancing_series, is_being_copied, may_request};
 use super::receivers::{self, Choice, Speed};
-use super::requests::{DEADLINE, Sender, Target};
+use super::requests::{COUNTS_AS_LOAD_FOR, DEADLINE, Sender, Target};
 use super::watch::{DrainWatch, LAST_REPLICAS};
 use crate::execute::event::{Look, Looked};
 use crate::observation::{Observation, Store};
@@ -22,9 +23,6 @@ use crate::util::time::later;
 
 /// Maximum number of concurrent requests for small ranges.
 const MOST_AT_ONCE: usize = 8;
-/// Time for which a request counts towards the concurrency limit. An older one is only waiting for its
-/// receiver, and causes no load.
-const COUNTS_AS_LOAD_FOR: SignedDuration = SignedDuration::from_secs(2);
 const MOST_OPEN: usize = 32;
 /// A query counts as slow if the server takes this many times as long as for the fastest one, and longer than
 /// [`SLOW_AT_LEAST`].
@@ -50,6 +48,11 @@ pub(in crate::execute) struct Nudges {
     /// `true` once small ranges are requested too, not only large ones.
     requests_small: bool,
     at_once: usize,
+    adaptation: Adaptation,
+    /// A list has had a relational range whose copy the rate makes large.
+    is_rate_a_limit: bool,
+    /// The wait is only still there to restore the rate.
+    is_finishing: bool,
     /// The small ranges of the last list, with their lease holders.
     small: VecDeque<Target>,
     /// The last list had large ranges to move.
@@ -63,6 +66,8 @@ pub(in crate::execute) struct Nudges {
     list_next: Option<Timestamp>,
     /// The number of replicas that were left at the last poll.
     left: u64,
+    /// No nudge was allowed at the last poll.
+    is_held: bool,
     paused_until: Option<Timestamp>,
     quickest: Option<SignedDuration>,
     slow: u32,
@@ -135,14 +140,21 @@ impl Nudges {
         self.record_answers(sender);
 
         let may_send = moving.pace != Pace::Server && sender.requests.are_possible(sender.looked);
-        if may_send {
-            self.adjust_pace(sender, moving);
-        }
-        let is_held = !may_send || self.is_paused(at);
+        let is_held = if may_send {
+            !self.adjust_pace(sender, moving) || self.is_paused(at)
+        } else {
+            self.adaptation.rest(sender);
+            true
+        };
 
         let rows = listed_moves(sender.looked);
         if has_asked_for_list(sender.looked) {
             self.listed = Some((at, sender.looked.leases_took));
+        }
+        if let Some(rows) = rows {
+            let speed = Speed::from_settings(sender.obs, moving.filling);
+            let mut relational = rows.iter().filter(|row| !row.range.is_series() && row.bytes.is_some());
+            self.is_rate_a_limit |= relational.any(|row| speed.is_large(row));
         }
         if !is_held && let Some(rows) = rows {
             self.take_list(sender, moving, rows);
@@ -154,7 +166,7 @@ impl Nudges {
         }
         self.send_small(sender);
         if may_send {
-            sender.notes.extend(self.describe_pace(sender, moving));
+            sender.notes.extend(self.describe_pace(sender, moving).map(str::to_owned));
         }
 
         // KWDB may soon have moved the other time-series ranges by itself, and a request would then rebalance
@@ -180,7 +192,7 @@ impl Nudges {
 
         sender.requests.has_due().then_some(match moving.pace {
             _ if moving.leaving.is_empty() => "speeding up the copies",
-            Pace::Full => "speeding up the moves",
+            Pace::Full | Pace::Adaptive => "speeding up the moves",
             _ => "speeding up the last ranges",
         })
     }
@@ -189,6 +201,7 @@ impl Nudges {
     /// also asks for a poll at that time. `is_held` means that no nudge may be sent now. `has_moved` means
     /// that the number of replicas left has changed, or a nudge was answered.
     fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool, has_moved: bool) {
+        let was_held = std::mem::replace(&mut self.is_held, is_held);
         let Some((listed_at, listing_took)) = self.listed else { return };
         let nudges_need_list = !is_held && (self.requests_small || self.has_large);
 
@@ -206,7 +219,7 @@ impl Nudges {
         if has_asked_for_list(sender.looked) {
             let interval = if nudges_need_list { sender.poll } else { sender.poll.saturating_mul(5) };
             self.list_next = Some(soonest.max(later(sender.at, interval)));
-        } else if nudges_need_list && has_moved {
+        } else if nudges_need_list && (has_moved || was_held) {
             self.list_next = Some(soonest);
         }
 
@@ -215,18 +228,40 @@ impl Nudges {
         if nudges_need_list
             && self.wants_list()
             && let Some(next) = self.list_next
-            && (has_moved || next > sender.at)
+            && (has_moved || was_held || next > sender.at)
         {
-            sender.wake = Some(next);
+            sender.wake_by(Some(next));
         }
     }
 
-    /// Pauses the nudges while the cluster is busy. Also decides when small ranges are nudged as well as
-    /// large ones: at once with `Pace::Full`, and otherwise when few replicas are left or the moves slow
-    /// down.
-    fn adjust_pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
+    /// Slows the nudges down while the cluster is busy, and decides when small ranges are nudged as well as large
+    /// ones. Returns `false` if the pace needs the clients' latency, and that is unknown.
+    fn adjust_pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) -> bool {
         let Moving { pace, left, watch, leaving, .. } = *moving;
         let Sender { at, obs, .. } = *sender;
+        self.quickest = self.quickest.into_iter().chain(sender.looked.quickest).min();
+
+        if let Some(lacking_replicas) = short_of_replicas(obs, leaving) {
+            let lacking_at_first_poll = *self.short.get_or_insert(lacking_replicas);
+            if lacking_replicas > lacking_at_first_poll {
+                self.back_off(at);
+                sender.notes.push(
+                    "other ranges are under-replicated: KWDB moves these at its own pace until those recover"
+                        .to_owned(),
+                );
+            }
+        }
+
+        if !self.requests_small && (pace != Pace::Tail || left <= LAST_REPLICAS || watch.is_fading(at)) {
+            self.requests_small = true;
+            self.list_next = None;
+        }
+
+        if pace == Pace::Adaptive {
+            let Some(at_once) = self.adaptation.follow_clients(sender) else { return false };
+            self.at_once = at_once;
+            return true;
+        }
 
         self.back_off_if_slow(at, sender.looked.quickest);
         // In a repair, each lease that leaves a dead node queues its range, so the queues grow although the
@@ -234,20 +269,16 @@ impl Nudges {
         if sender.gone.is_empty() {
             self.back_off_if_queues_grow(at, obs, leaving);
         }
-        if let Some(lacking_replicas) = short_of_replicas(obs, leaving) {
-            let lacking_at_first_poll = *self.short.get_or_insert(lacking_replicas);
-            if lacking_replicas > lacking_at_first_poll {
-                self.back_off(at);
-                sender.notes.push(
-                    "other ranges are under-replicated: KWDB moves these at its own pace until those recover",
-                );
-            }
-        }
+        true
+    }
 
-        if !self.requests_small && (pace == Pace::Full || left <= LAST_REPLICAS || watch.is_fading(at)) {
-            self.requests_small = true;
-            self.list_next = None;
-        }
+    /// Returns the multiple of KWDB's rate at which relational ranges should be copied.
+    pub(in crate::execute) fn rate_factor(&self) -> u64 {
+        if self.is_rate_a_limit && !self.is_finishing { self.adaptation.rate_factor() } else { 1 }
+    }
+
+    pub(in crate::execute) fn stop_raising_rate(&mut self) {
+        self.is_finishing = true;
     }
 
     /// Handles `rows`, a fresh list of the ranges that have to move. Small ranges are queued, to be nudged a
@@ -280,8 +311,13 @@ impl Nudges {
         large.retain(|row| !self.large.contains_key(&row.range.range_id));
         large.retain(|row| self.has_settled_lease(sender.at, row.range.range_id));
 
+        let mut choices = receivers::choose(large, rows, &self.large, obs, moving.filling);
+        if moving.pace == Pace::Adaptive {
+            choices.truncate(self.at_once.saturating_sub(self.large.len()));
+        }
+
         let copies_to_wait_for = 20;
-        for choice in receivers::choose(large, rows, &self.large, obs, moving.filling) {
+        for choice in choices {
             let Some(row) = rows.iter().find(|row| row.range.range_id == choice.range) else { continue };
             self.large.insert(choice.range, choice);
             let deadline = DEADLINE.saturating_add(choice.copy.saturating_mul(copies_to_wait_for));
@@ -313,6 +349,10 @@ impl Nudges {
             sender.requests.is_free(*range)
                 && !row.is_some_and(|row| is_being_copied(sender.obs, &sender.gone, row))
         });
+
+        if let Some(until) = sender.requests.idle_until() {
+            return sender.wake_by(Some(until));
+        }
 
         let requests = &sender.requests;
         let recent_small = requests.open().filter(|(range, since)| {
@@ -389,8 +429,7 @@ impl Nudges {
     /// clients' queries are then probably slow too.
     fn back_off_if_slow(&mut self, at: Timestamp, took: Option<SignedDuration>) {
         let Some(took) = took else { return };
-        let quickest = self.quickest.map_or(took, |q| q.min(took));
-        self.quickest = Some(quickest);
+        let quickest = self.quickest.unwrap_or(took);
 
         self.slow = if is_slow(took, quickest) { self.slow + 1 } else { 0 };
         if self.slow >= 2 {
@@ -438,8 +477,12 @@ fn distance_factor(round_trip: Option<SignedDuration>) -> usize {
     1 + usize::try_from(tenths_of_second).unwrap_or(0)
 }
 
+/// A failed query for the sizes skips the list, which follows it.
 fn has_asked_for_list(looked: &Looked) -> bool {
-    looked.replies.iter().any(|reply| matches!(reply.query, Query::Sizes | Query::Moves { .. }))
+    looked.replies.iter().any(|reply| match reply.query {
+        Query::Sizes => reply.result.is_err(),
+        _ => matches!(reply.query, Query::Moves { .. }),
+    })
 }
 
 fn target_of(obs: &Observation, row: &MoveRow) -> Option<Target> {
@@ -467,7 +510,8 @@ mod tests {
     use super::*;
 
     fn is_paused_after(milliseconds: [i64; 3]) -> bool {
-        let mut nudges = Nudges::default();
+        let quickest = milliseconds.into_iter().min().map(SignedDuration::from_millis);
+        let mut nudges = Nudges { quickest, ..Nudges::default() };
         for took in milliseconds {
             nudges.back_off_if_slow(Timestamp::UNIX_EPOCH, Some(SignedDuration::from_millis(took)));
         }

@@ -18,9 +18,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
+use super::canary::{self, Canary};
 use super::leaders::Leaders;
 use super::lists::ListLimit;
-use crate::execute::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
+use crate::execute::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged, Probed};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::ports::{Enqueued, Gateway, PortErrorKind, Ports};
@@ -45,6 +46,9 @@ const GROWTH: i32 = 4;
 const MOST_GROWTHS: u32 = 5;
 /// A request that lasts this long shows that some copies are slow, whatever their size.
 const SLOW_REQUEST: SignedDuration = SignedDuration::from_secs(10);
+
+/// Time for which a request causes load. An older one is only waiting for its receiver.
+pub(super) const COUNTS_AS_LOAD_FOR: SignedDuration = SignedDuration::from_secs(2);
 
 /// Age from which a request is checked for a collision with the store's own queue.
 const CHECKED_AFTER: SignedDuration = SignedDuration::from_secs(1);
@@ -92,6 +96,9 @@ pub(in crate::execute) struct Requests {
     polled_at: Timestamp,
     /// A request has failed with a permanent error, so no more are sent.
     is_off: bool,
+    pub(in crate::execute) canary: Canary,
+    /// The end of the pause that the throttle has put after the last move.
+    idle_until: Option<Timestamp>,
 }
 
 impl Requests {
@@ -106,8 +113,13 @@ impl Requests {
             self.longest = self.longest.max(at.duration_since(oldest));
         }
 
+        self.canary.record_answer(at, looked);
         for (range, result) in &looked.nudged {
             let age = self.open.remove(range).map(|open| at.duration_since(open.since)).unwrap_or_default();
+            if let Some(throttle) = self.canary.throttle(at) {
+                self.idle_until = Some(later(at, throttle.pause_after(age.min(COUNTS_AS_LOAD_FOR))));
+            }
+
             match result {
                 // The rival may be the queue, whose collision no poll has seen yet.
                 Ok(Enqueued::Raced(_)) if age >= SLOW_REQUEST => self.set_back(*range, at, AFTER_ERROR),
@@ -159,8 +171,9 @@ impl Requests {
         self.setbacks.insert(range, Setbacks { count, last: at, least_pause });
     }
 
-    pub(in crate::execute) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
-        if let Some(via) = via
+    /// `members` are the SQL addresses of the gateways, the most reliable first.
+    pub(in crate::execute) fn add_to(&mut self, look: &mut Look, at: Timestamp, members: &[Address]) {
+        if let Some(via) = members.first()
             && self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER)
         {
             look.add(via, Query::Abandoned);
@@ -168,7 +181,7 @@ impl Requests {
 
         look.nudges = std::mem::take(&mut self.due);
         look.cancelled = std::mem::take(&mut self.lost);
-        look.nudges_at_once = look.nudges.len();
+        look.probe = self.canary.take_probe(at, members);
     }
 
     /// Forgets requests that will get no answer, so that another node can be asked.
@@ -203,6 +216,10 @@ impl Requests {
         !self.is_open(range) && !self.resting.contains_key(&range) && !is_left_to_kwdb
     }
 
+    pub(super) fn idle_until(&self) -> Option<Timestamp> {
+        self.idle_until.filter(|until| self.polled_at < *until)
+    }
+
     pub(in crate::execute) fn list_limit(&self) -> ListLimit {
         self.list_limit
     }
@@ -221,6 +238,7 @@ impl Requests {
     }
 
     pub(in crate::execute) fn cancel_unsent(&mut self) {
+        self.canary.cancel_unsent();
         for nudge in std::mem::take(&mut self.due) {
             self.open.remove(&nudge.range);
         }
@@ -241,7 +259,7 @@ pub(in crate::execute) struct Sender<'a> {
     /// The policy's interval between polls.
     pub poll: SignedDuration,
     /// Messages for the caller.
-    pub notes: Vec<&'static str>,
+    pub notes: Vec<String>,
     /// The latest time for the next poll.
     pub wake: Option<Timestamp>,
 }
@@ -255,6 +273,10 @@ pub(in crate::execute) struct Target {
 }
 
 impl Sender<'_> {
+    pub(super) fn wake_by(&mut self, time: Option<Timestamp>) {
+        self.wake = self.wake.into_iter().chain(time).min();
+    }
+
     pub(in crate::execute) fn request(&mut self, target: Target, deadline: SignedDuration) {
         let Target { range, kind, node } = target;
         let address = self.obs.nodes.get(&node).and_then(|node| node.address.known());
@@ -270,21 +292,30 @@ impl Sender<'_> {
     }
 }
 
-type Futures = BTreeMap<RangeId, BoxFuture<'static, Nudged>>;
+#[derive(Default)]
+struct Futures {
+    requests: BTreeMap<RangeId, BoxFuture<'static, Nudged>>,
+    probe: Option<BoxFuture<'static, Probed>>,
+}
 
-/// The requests that the driver has sent. Dropping this cancels them.
+/// The requests and the probe that the driver has sent. Dropping this cancels them.
 #[derive(Default)]
 pub(in crate::execute) struct Running {
     /// The mutex is never locked. It keeps an operation `Sync`.
     futures: Mutex<Futures>,
     answers: Vec<(RangeId, Nudged)>,
+    probed: Option<Probed>,
 }
 
 impl Running {
     pub(in crate::execute) fn start(&mut self, ports: &Ports, look: &Look) {
         let Some(queue) = &ports.queue else { return };
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
-        futures.retain(|range, _| !look.cancelled.contains(range));
+        futures.requests.retain(|range, _| !look.cancelled.contains(range));
+        if let Some(probe) = &look.probe {
+            futures.probe = Some(canary::perform(ports.clone(), probe.clone()).boxed());
+            self.probed = None;
+        }
 
         let leaders = Leaders::ask(ports, &look.nudges);
         for nudge in &look.nudges {
@@ -300,18 +331,23 @@ impl Running {
                     .await
                     .map_err(|e| (e.kind(), e.chain()))
             };
-            futures.insert(range, request.boxed());
+            futures.requests.insert(range, request.boxed());
         }
     }
 
     /// Drives all requests. Ready while there are answers to take.
     pub(in crate::execute) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
-        futures.retain(|range, future| {
+        futures.requests.retain(|range, future| {
             let Poll::Ready(answer) = future.poll_unpin(cx) else { return true };
             self.answers.push((*range, answer));
             false
         });
+        if let Some(Poll::Ready(probed)) = futures.probe.as_mut().map(|probe| probe.poll_unpin(cx)) {
+            futures.probe = None;
+            self.probed = Some(probed);
+        }
+
         if self.has_answers() { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -325,10 +361,11 @@ impl Running {
     }
 
     pub(in crate::execute) fn has_answers(&self) -> bool {
-        !self.answers.is_empty()
+        !self.answers.is_empty() || self.probed.is_some()
     }
 
-    pub(in crate::execute) fn take_answers(&mut self) -> Vec<(RangeId, Nudged)> {
-        std::mem::take(&mut self.answers)
+    pub(in crate::execute) fn hand_answers_to(&mut self, looked: &mut Looked) {
+        looked.nudged = std::mem::take(&mut self.answers);
+        looked.probed = self.probed.take();
     }
 }

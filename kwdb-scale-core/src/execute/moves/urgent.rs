@@ -136,7 +136,7 @@ impl Urgent {
         if let Some(next) = self.list_next
             && sender.at < next
         {
-            sender.wake = Some(next);
+            sender.wake_by(Some(next));
             return;
         }
 

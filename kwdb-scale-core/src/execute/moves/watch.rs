@@ -35,17 +35,6 @@ impl Samples {
         self.last.map_or(SignedDuration::ZERO, |last| spacing - server_time.duration_since(last))
     }
 
-    /// Returns the time from `server_time` until there can be `needed` samples.
-    pub(in crate::execute) fn complete_in(
-        &self,
-        needed: u32,
-        server_time: Timestamp,
-        spacing: SignedDuration,
-    ) -> SignedDuration {
-        let after_next = i32::try_from(needed.saturating_sub(self.count + 1)).unwrap_or(i32::MAX);
-        self.next_in(server_time, spacing).saturating_add(spacing.saturating_mul(after_next))
-    }
-
     /// Starts again, after a sample that did not agree.
     pub(in crate::execute) fn reset(&mut self) {
         *self = Self::default();
@@ -307,18 +296,6 @@ mod tests {
 
         samples.add(at_second(0), spacing);
         assert_eq!(samples.next_in(at_second(2), spacing), SignedDuration::from_secs(3));
-    }
-
-    #[test]
-    fn complete_in_returns_the_time_until_the_last_sample() {
-        let mut samples = Samples::default();
-        let spacing = SignedDuration::from_secs(5);
-        let needed = 3;
-
-        samples.add(at_second(0), spacing);
-        assert_eq!(samples.complete_in(needed, at_second(2), spacing), SignedDuration::from_secs(8));
-        samples.add(at_second(5), spacing);
-        assert_eq!(samples.complete_in(needed, at_second(9), spacing), SignedDuration::from_secs(1));
     }
 
     #[test]

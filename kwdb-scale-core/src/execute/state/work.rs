@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::assess::Factors;
 use crate::execute::event::Look;
 use crate::execute::moves::copies::Copies;
 use crate::execute::moves::nudge::Nudges;
@@ -132,10 +131,6 @@ pub(in crate::execute) struct Started {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Balancing {
-    pub lists_ranges: bool,
-    /// The replication factors of the ranges. Empty until they were listed.
-    pub factors: Factors,
-    pub samples: Samples,
     /// The lowest unevenness so far, and the time of the last progress.
     pub best: Option<(f64, Timestamp)>,
     /// The copies to new nodes, watched from when progress has ceased until it resumes.
@@ -204,6 +199,8 @@ pub(in crate::execute) struct Removal {
     pub samples: Samples,
     /// One member has counted zero, so both are asked from now on.
     pub is_confirming: bool,
+    /// The time since which each member has shown the marks, by its own clock.
+    pub marks_shown: BTreeMap<NodeId, Timestamp>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,7 +1,9 @@
-//! Waits for an even spread of ranges and leases.
+//! Waits for an even spread of ranges.
 //!
-//! The spread is even when KWDB's allocator would leave it alone: in several samples, every store's counts
-//! are within the threshold of its target, or within 2 ranges and 5 leases, rounded as the allocator rounds.
+//! The spread is even when KWDB's allocator would leave it alone: by the range descriptors, every store's count
+//! is within the threshold of its target, or within 2 ranges, rounded as the allocator rounds. No copy to a new
+//! node may be running, and no request open. KWDB often stops a little short of that, so a nearly even spread is
+//! enough once it declines our requests. Leases follow the clients, so the step does not wait for them.
 //!
 //! The step also ends, and reports the counts, if the spread has not improved for the policy's time and no
 //! range is being copied, or if its deadline passes. Neither is a failure: the node has joined, and KWDB
@@ -13,105 +15,79 @@ use jiff::{SignedDuration, Timestamp};
 use super::balance::counts::{Count, fill_of, read_store_counts};
 use super::balance::shares::{MOST_LISTED, least_to_most};
 use super::balance::spread;
-use super::balance::targets::{
-    RANGE_TOLERANCE, Threshold, count_by_factor, need_factors, target_range_counts,
-};
+use super::balance::targets::{RANGE_TOLERANCE, Threshold, count_by_factor, target_range_counts};
 use super::new_nodes::full_disks;
 use super::vocabulary::names::name;
 use super::vocabulary::sickness;
 use super::vocabulary::verdict::{self, Ctx, Verdict};
 use super::vocabulary::view::poll_gateways;
-use super::waits::stall;
+use super::waits::{rate, stall};
 use crate::execute::event::{Look, Progress, WaitReason};
 use crate::execute::moves::copies::Copies;
 use crate::execute::state::work::Balancing;
 use crate::execute::state::{State, scan_pause};
 use crate::fact::Fact;
-use crate::policy::{Policy, REBALANCE_THRESHOLD};
+use crate::policy::REBALANCE_THRESHOLD;
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
 
-/// Nodes publish their counts every ten seconds, so samples that are closer together would be identical.
-const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// The allocator's threshold for leases, which is not configurable (`leaseRebalanceThreshold`, allocator.go).
-const LEASE_THRESHOLD: f64 = 0.05;
-/// The difference in leases that the allocator always tolerates (`shouldTransferLeaseWithoutStats`,
-/// allocator.go).
-const LEASE_TOLERANCE: f64 = 5.0;
 /// The time without progress after which a spread that is nearly even has settled. For any other, the copies
 /// are watched from then on.
-const SETTLES_AFTER: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
-/// A spread that is nearly even either settles, or improves and then needs its samples. An estimate of its time left
-/// adds this much, to lie between the two.
-const MAY_GO_ON: SignedDuration = SignedDuration::from_secs(14);
+const SETTLES_AFTER: SignedDuration = SignedDuration::from_secs(20);
+const BETWEEN_ROUNDS: SignedDuration = SignedDuration::from_millis(500);
 
-/// Returns a poll of the stores' counts. It also lists all ranges if the step has asked for that, watches
-/// copies after a stall, or is due for a new round of move requests.
+/// Returns a poll of the members. If a scan is due, it also lists all ranges.
 pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
     let mut queries = vec![Query::Liveness, Query::Nodes, setting];
-
-    let watches_copies = work.stalled.is_some() && work.moves.watch.scan_due(at);
-    let lists_ranges = work.lists_ranges || watches_copies || spread::is_scan_due(work, at);
-    if lists_ranges {
-        queries.push(Query::Ranges);
-    }
-    // Each answer to a move request triggers a poll, so add the expensive queries only when they are needed.
-    if lists_ranges || !work.rounds.is_on {
-        queries.push(Query::Stores);
+    if work.moves.watch.scan_due(at) {
+        queries.extend([Query::Ranges, Query::Stores]);
     }
 
     let mut look = poll_gateways(state, at, &queries, &[]);
     spread::add_queries(state, work, at, &mut look);
+    rate::add_queries(state, &work.moves.nudges, at, &mut look);
     look
 }
 
-/// Nudges ranges towards the new nodes, and waits until the stores' numbers of ranges and leases are even, or
-/// no longer improve.
+/// Nudges ranges towards the new nodes, and waits until the stores' numbers of ranges are even, or no longer
+/// improve.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
-    let has_asked_for_ranges = std::mem::take(&mut work.lists_ranges);
-    let has_ranges =
-        has_asked_for_ranges || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
-    // While move requests are being sent, only the polls that list the ranges read the stores' counts.
-    let lacks_counts = work.rounds.is_on && !has_ranges;
-    spread::request_moves(ctx, work);
+    let has_scanned = ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
+    let has_requests_moved = spread::request_moves(ctx, work);
 
-    // Without the counts, keep waiting. Ask for a full poll if the requests have ended or the deadline has
-    // passed.
-    if lacks_counts {
-        let is_late = ctx.at.duration_since(ctx.entered()) >= ctx.state.policy().balance_deadline;
-        work.lists_ranges = is_late;
-        if work.rounds.is_on && !is_late {
-            return Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() });
-        }
-        return Verdict::Again;
+    let verdict = if has_scanned {
+        schedule_scan(ctx, work, has_requests_moved);
+        await_fallen_members(ctx, work).unwrap_or_else(|| decide_from_counts(ctx, work))
+    } else {
+        Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
+    };
+    // A failed query skips the later ones. If the scan was among them, it waits for the usual poll.
+    if ctx.looked.replies.iter().all(|reply| reply.result.is_ok()) {
+        ctx.wake(work.moves.watch.next_scan().unwrap_or(ctx.at));
     }
 
-    if let Some(verdict) = await_fallen_members(ctx, work) {
-        return verdict;
-    }
-    if has_ranges {
-        record_ranges(ctx, work);
-    } else if work.factors.is_empty() && need_factors(ctx.obs) {
-        work.lists_ranges = true;
-        return Verdict::Again;
-    }
-
-    match decide_from_counts(ctx, work) {
-        // The counts can be even although the new nodes have only relational ranges. List the ranges once
-        // more, to report the time-series ones.
-        Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
-            work.lists_ranges = true;
-            Verdict::Again
-        }
+    match rate::adjust(ctx, &mut work.moves.nudges, verdict) {
         Verdict::Done(note) => {
             ctx.detail(work.moves.nudges.summary());
             Verdict::Done(append_series_counts(ctx, note))
         }
         waits => waits,
     }
+}
+
+/// Each scan begins a round of requests, so the next one comes soon while those move replicas. The last one comes
+/// at the deadline.
+fn schedule_scan(ctx: &Ctx<'_>, work: &mut Balancing, has_requests_moved: bool) {
+    let policy = ctx.state.policy();
+    let interval = if has_requests_moved { policy.poll.min(BETWEEN_ROUNDS) } else { policy.poll };
+    let until_deadline = later(ctx.entered(), policy.balance_deadline).duration_since(ctx.at);
+
+    let pause = interval.max(scan_pause(ctx.state));
+    let is_deadline_ahead = until_deadline.is_positive();
+    work.moves.watch.record_scan(ctx.at, if is_deadline_ahead { pause.min(until_deadline) } else { pause });
 }
 
 /// Returns a wait while a member is down that was up when the plan was made, or that the operation has added.
@@ -125,38 +101,28 @@ fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdi
 
     work.best = None;
     work.stalled = None;
-    work.samples.reset();
 
     let causes = vec![sickness::describe(ctx, &fallen)];
     Some(verdict::await_preconditions(ctx, causes))
 }
 
-/// Stores the replication factors of the ranges that this poll has listed. If balancing makes no progress,
-/// `work.stalled` tracks the copies to new nodes, to tell slow ones from failing ones. Updates that too.
-fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
-    if work.stalled.is_some() {
-        work.moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
-    }
-    let Fact::Known(ranges) = &ctx.obs.ranges else {
-        // A copy from an earlier poll may have ended long ago.
-        work.stalled = None;
-        return;
-    };
-    work.factors = count_by_factor(ranges);
-    let Some(copies) = &mut work.stalled else { return };
-
-    // Watch only the copies to new nodes. In a busy cluster, those between old members never stop.
+/// Returns the ranges that are not being copied between old members. In a busy cluster, those copies never stop.
+fn watched_ranges<'a>(ctx: &Ctx<'_>, ranges: &'a [RangeRow]) -> Vec<&'a RangeRow> {
     let new_nodes = ctx.state.ledger.joined.values().filter_map(|id| ctx.obs.nodes.get(id));
     let new_stores: Vec<StoreId> = new_nodes.flat_map(|node| node.stores.keys().copied()).collect();
-    let watched = ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store)));
-    copies.update(ctx.at, ctx.plan().capabilities(), watched);
+    ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store))).collect()
 }
 
 /// Records the unevenness of the counts, and returns the time since the last progress.
 ///
 /// In a busy cluster the counts keep changing as ranges split and merge. So progress is a more even spread,
 /// or a watched copy that has finished.
-fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> SignedDuration {
+fn time_without_progress(
+    ctx: &Ctx<'_>,
+    work: &mut Balancing,
+    uneven: f64,
+    watched: Vec<&RangeRow>,
+) -> SignedDuration {
     let (lowest_unevenness, last_progress) = work.best.get_or_insert((uneven, ctx.at));
     let is_more_even = uneven + RANGE_TOLERANCE < *lowest_unevenness;
     if is_more_even || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
@@ -167,8 +133,8 @@ fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> Si
 
     let idle = ctx.at.duration_since(*last_progress);
     // Begin to watch the copies to new nodes, which `stalled` holds until the next progress.
-    if idle >= SETTLES_AFTER.min(ctx.state.policy().settled_after) {
-        work.stalled.get_or_insert_default();
+    if idle >= SETTLES_AFTER.min(ctx.state.policy().settled_after) && work.stalled.is_none() {
+        work.stalled.insert(Copies::default()).update(ctx.at, ctx.plan().capabilities(), watched);
     }
     idle
 }
@@ -227,17 +193,22 @@ fn count_held(ctx: &Ctx<'_>, node: NodeId, ranges: &[&RangeRow]) -> u64 {
     ranges.iter().filter(|range| node.holds(range)).count() as u64
 }
 
-/// Compares the numbers of ranges and leases of all stores. The step is done if they are even in several
-/// polls in a row. It also ends if they have not improved for `settled_after`, or at `balance_deadline`.
-/// Otherwise it waits.
+/// Compares the numbers of ranges of all stores. The step is done if they are even. It also ends if they have not
+/// improved for `settled_after`, or at `balance_deadline`. Otherwise it waits.
 fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
-    let counts = match read_store_counts(ctx) {
-        Ok(counts) => counts,
+    let (ranges, counts) = match read_store_counts(ctx) {
+        Ok(counted) => counted,
         Err(why) => {
-            work.samples.reset();
-            return Verdict::Wait(format!("every store to report its ranges and leases: {why}"));
+            // A copy from an earlier poll may have ended long ago.
+            work.stalled = None;
+            return Verdict::Wait(format!("the ranges of every store to be known: {why}"));
         }
     };
+    let watched = watched_ranges(ctx, ranges);
+    let is_copying = watched.iter().any(|range| !range.learners.is_empty());
+    if let Some(copies) = &mut work.stalled {
+        copies.update(ctx.at, ctx.plan().capabilities(), watched.iter().copied());
+    }
 
     let configured = Threshold::read(ctx.obs).unwrap_or_default();
     let is_off = configured.is_off();
@@ -245,21 +216,20 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let Threshold(threshold) = if is_off { Threshold::default() } else { configured };
     let figures = describe_counts(&counts);
 
-    let targets = target_range_counts(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
+    let targets =
+        target_range_counts(ctx.obs, &count_by_factor(ranges), counts.iter().map(|c| (c.node, c.ranges)));
     // Stores may have different targets, so compare only how far each is from its target. With a mean of 50,
     // a store with 32 ranges and a target of 30 counts as 52.
     let average = mean(counts.iter().map(|c| c.ranges));
     let adjusted_counts =
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
-    let are_leases_even =
-        are_near_mean(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASE_TOLERANCE, f64::ceil);
-    let even =
-        are_leases_even && are_near_mean(adjusted_counts.clone(), threshold, RANGE_TOLERANCE, f64::floor);
-
-    if !even {
-        work.samples.reset();
-    } else if let Some(agreeing) = confirm_even(ctx, work) {
-        return Verdict::Done(format!("balanced in {agreeing} samples: {figures}"));
+    let is_even = are_near_mean(adjusted_counts.clone(), threshold, RANGE_TOLERANCE);
+    if is_even && !is_copying && spread::are_requests_over(ctx, work) {
+        return Verdict::Done(format!("balanced: {figures}"));
+    }
+    let is_near = is_near(adjusted_counts.clone(), threshold);
+    if is_near && !is_copying && spread::has_allocator_declined(ctx, work) {
+        return Verdict::Done(format!("nearly balanced, and KWDB moves no more: {figures}"));
     }
 
     for warning in full_disks::warnings(ctx) {
@@ -270,14 +240,12 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     }
 
     let policy = ctx.state.policy();
-    let idle = time_without_progress(ctx, work, unevenness(adjusted_counts.clone()));
+    let idle = time_without_progress(ctx, work, unevenness(adjusted_counts), watched);
     let failure = failed_copies(ctx, work);
-    let is_near = is_near(adjusted_counts, threshold);
     let patience = if is_near { policy.settled_after.min(SETTLES_AFTER) } else { policy.settled_after };
     let is_late = ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline;
 
-    let has_settled_unevenly = !even && idle >= patience;
-    if has_settled_unevenly && !is_late {
+    if idle >= patience && !is_late {
         // A large copy can outlast the patience.
         let healthy_copies = work.stalled.as_ref().filter(|copies| !copies.keep_failing());
         if let Some((range, store)) = healthy_copies.and_then(Copies::under_way) {
@@ -293,8 +261,7 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         }
 
         let state = if is_near { "nearly balanced, and" } else { "still uneven, but" };
-        let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
-        let text = format!("{state} unchanged for {patience:#}: {figures}{leases}");
+        let text = format!("{state} unchanged for {patience:#}: {figures}");
         if !is_near {
             ctx.warn_in_result(Warning::new(WarningKind::NotBalanced, &text));
         }
@@ -316,8 +283,8 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         return Verdict::Wait(format!("an even spread ({figures})"));
     };
 
-    let until_settled = is_near.then(|| patience - idle + MAY_GO_ON);
-    let eta = if even { time_to_confirm(ctx, work) } else { until_settled };
+    // A spread that is nearly even either ends at one of the next scans, or settles after its patience.
+    let eta = if is_even { Some(policy.poll) } else { is_near.then(|| (patience - idle) / 2) };
     ctx.notify.push(Progress::Spread { ranges, of, eta });
     Verdict::Moving(WaitReason::Spread { nodes: joined })
 }
@@ -328,43 +295,13 @@ fn end_unbalanced(ctx: &mut Ctx<'_>, cause: &str, figures: &str) -> Verdict {
     Verdict::Done(warning.to_string())
 }
 
-/// Counts a poll that has found the ranges evenly spread. Once `policy.samples` such polls have come in a
-/// row, far enough apart, returns their number. Until then, schedules the next one.
-fn confirm_even(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<u32> {
-    let now = *ctx.obs.server_time.known()?;
-    let policy = ctx.state.policy();
-    let spacing = sample_spacing(policy);
-    let agreeing = work.samples.add(now, spacing);
-    if agreeing >= policy.samples.max(1) {
-        return Some(agreeing);
-    }
-
-    let due = work.samples.next_in(now, spacing);
-    ctx.wake(later(ctx.at, due));
-    None
-}
-
-/// Returns the time until the last sample, if all of them find the spread even.
-fn time_to_confirm(ctx: &Ctx<'_>, work: &Balancing) -> Option<SignedDuration> {
-    let now = *ctx.obs.server_time.known()?;
-    let policy = ctx.state.policy();
-    Some(work.samples.complete_in(policy.samples, now, sample_spacing(policy)))
-}
-
-fn sample_spacing(policy: &Policy) -> SignedDuration {
-    policy.sample_spacing.max(STATUS_INTERVAL)
-}
-
 fn describe_counts(counts: &[Count]) -> String {
     if counts.len() > MOST_LISTED {
         let ranges = least_to_most(counts.iter().map(|count| count.ranges as f64));
-        let leases = least_to_most(counts.iter().map(|count| count.leases as f64));
-        return format!("{ranges} ranges and {leases} leases on each of {} stores", counts.len());
+        return format!("{ranges} ranges on each of {} stores", counts.len());
     }
 
-    let stores = counts
-        .iter()
-        .map(|count| format!("{}: {} ranges {} leases", count.label, count.ranges, count.leases));
+    let stores = counts.iter().map(|count| format!("{}: {} ranges", count.label, count.ranges));
     stores.collect::<Vec<_>>().join(", ")
 }
 
@@ -376,25 +313,19 @@ fn mean(values: impl Iterator<Item = u64> + Clone) -> f64 {
 /// Returns `true` if every value is within a tolerance of the mean. That is `threshold` times the mean, but
 /// at least `least`. With 0.05 and 2, a mean of 100 allows 95 to 105, and a mean of 10 allows 8 to 12.
 ///
-/// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for
-/// ranges, and up for leases.
+/// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one down.
 #[allow(clippy::cast_precision_loss)]
-fn are_near_mean(
-    values: impl Iterator<Item = u64> + Clone,
-    threshold: f64,
-    least: f64,
-    round: fn(f64) -> f64,
-) -> bool {
+fn are_near_mean(values: impl Iterator<Item = u64> + Clone, threshold: f64, least: f64) -> bool {
     let mean = mean(values.clone());
     let tolerance = (mean * threshold).max(least);
-    let low = round(mean - tolerance);
+    let low = (mean - tolerance).floor();
     let high = (mean + tolerance).ceil();
     values.into_iter().all(|v| (low..=high).contains(&(v as f64)))
 }
 
 /// Returns `true` within twice the allocator's limits. KWDB often stops a little short of those.
 fn is_near(ranges: impl Iterator<Item = u64> + Clone, threshold: f64) -> bool {
-    are_near_mean(ranges, 2.0 * threshold, 2.0 * RANGE_TOLERANCE, f64::floor)
+    are_near_mean(ranges, 2.0 * threshold, 2.0 * RANGE_TOLERANCE)
 }
 
 #[allow(clippy::cast_precision_loss)]
@@ -408,43 +339,25 @@ mod tests {
     #[test]
     fn tolerance_is_the_larger_of_two_ranges_and_the_threshold() {
         let threshold = 0.05;
-        let are_balanced = |counts: [u64; 3]| {
-            let round_lower_limit = f64::floor;
-            super::are_near_mean(counts.into_iter(), threshold, super::RANGE_TOLERANCE, round_lower_limit)
-        };
+        let are_balanced =
+            |counts: [u64; 3]| super::are_near_mean(counts.into_iter(), threshold, super::RANGE_TOLERANCE);
 
         assert!(are_balanced([10, 12, 11]), "within two ranges of the mean of 11");
         assert!(are_balanced([1000, 1040, 1020]), "within 5 % of the mean of 1020, which is 51 ranges");
         assert!(!are_balanced([10, 16, 11]), "16 is more than two ranges above the mean of 12.3");
     }
 
-    /// For ranges, KWDB's allocator rounds the lower limit down and the upper limit up. It moves nothing
+    /// KWDB's allocator rounds the lower limit down and the upper limit up. It moves nothing
     /// between them, so the step must not wait for more.
     #[test]
     fn limits_for_range_counts_are_rounded_like_the_allocators() {
         let threshold = 0.05;
-        let ranges_are_balanced = |counts: [u64; 4]| {
-            let round_lower_limit = f64::floor;
-            super::are_near_mean(counts.into_iter(), threshold, super::RANGE_TOLERANCE, round_lower_limit)
-        };
+        let ranges_are_balanced =
+            |counts: [u64; 4]| super::are_near_mean(counts.into_iter(), threshold, super::RANGE_TOLERANCE);
 
         // The mean is 9.25, and the minimum tolerance of 2 exceeds 5 % of it. So 7 to 12 pass.
         assert!(ranges_are_balanced([10, 10, 10, 7]));
         assert!(!ranges_are_balanced([11, 10, 10, 6]));
-    }
-
-    /// For leases, KWDB's allocator rounds both limits up.
-    #[test]
-    fn limits_for_lease_counts_are_rounded_like_the_allocators() {
-        let threshold = 0.05;
-        let leases_are_balanced = |counts: [u64; 4]| {
-            let round_lower_limit = f64::ceil;
-            super::are_near_mean(counts.into_iter(), threshold, super::LEASE_TOLERANCE, round_lower_limit)
-        };
-
-        // The mean is 15.25, and the minimum tolerance of 5 exceeds 5 % of it. So 11 to 21 pass.
-        assert!(leases_are_balanced([21, 15, 14, 11]));
-        assert!(!leases_are_balanced([17, 17, 17, 10]));
     }
 
     /// KWDB may stop moving ranges before the stores are even: four stores of V3.2.1 stayed at 71, 71, 71 and

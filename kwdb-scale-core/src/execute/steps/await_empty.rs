@@ -4,13 +4,14 @@
 use jiff::Timestamp;
 
 use super::leaving_nodes::emptiness::{self, Count, Counts, planned_stores};
+use super::leaving_nodes::spread_of_marks;
 use super::marks::guarding;
 use super::marks::rivals;
 use super::vocabulary::names::{name, short_names, verb};
 use super::vocabulary::sickness;
 use super::vocabulary::verdict::{Ctx, Verdict};
 use super::vocabulary::view::{gateway_views, health_queries, poll_gateways, remaining_members};
-use super::waits::stall;
+use super::waits::{rate, stall};
 use crate::execute::event::Look;
 use crate::execute::moves::lists::MAX_LISTED;
 use crate::execute::moves::nudge::Moving;
@@ -32,6 +33,8 @@ pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &
         build_emptying_poll(state, work, at, nodes)
     };
     guarding::add_queries(state, &work.errands, at, &mut look);
+    spread_of_marks::add_queries(state, &work.removal, at, &mut look);
+    rate::add_queries(state, &work.removal.moves.nudges, at, &mut look);
     look
 }
 
@@ -78,7 +81,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -
 
     let verdict = decide_emptying(ctx, work, nodes);
     let verdict = guarding::hold_until_over(ctx, &work.errands, verdict);
+    let verdict = rate::adjust(ctx, &mut work.removal.moves.nudges, verdict);
     if matches!(verdict, Verdict::Done(_)) {
+        ctx.detail(work.removal.moves.nudges.summary());
         record_emptied_alive(ctx, nodes);
     }
     verdict
@@ -96,12 +101,13 @@ fn record_emptied_alive(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
 }
 
 /// Nudges the ranges that still have a replica on the leaving `nodes`, and counts those replicas. Is done
-/// once the members have counted zero several times in a row (`policy.samples`).
+/// once they are [proven empty](emptiness).
 fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     if let Some(verdict) = emptiness::block_unless_marked(ctx, &mut work.removal, nodes) {
         return verdict;
     }
     note_outages_and_restarts(ctx, nodes);
+    spread_of_marks::observe(ctx, &mut work.removal, nodes);
 
     let plan = ctx.plan();
     let stores = planned_stores(&plan, nodes);
@@ -143,11 +149,11 @@ fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> 
         Err(verdict) => return verdict,
     };
 
-    ctx.detail(work.removal.moves.nudges.summary());
     let list = short_names(&ctx.state.ledger, nodes);
     let hold = verb(nodes, "holds", "hold");
     let members = ctx.state.views_needed();
-    Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it {samples} times)"))
+    let how_often = if samples > 1 { format!(" {samples} times") } else { String::new() };
+    Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it{how_often})"))
 }
 
 /// Waits while the remaining replicas are moving. If they stall, stops the operation with an explanation.

@@ -98,7 +98,7 @@ fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId
         return;
     }
 
-    let pace = ctx.state.ledger.plan.request.options.pace;
+    let pace = ctx.state.ledger.plan.removal_pace();
     let left = u64::try_from(short.len()).unwrap_or(u64::MAX);
     let ids: BTreeSet<RangeId> = short.iter().copied().collect();
     let ranges = ctx.obs.ranges.known().into_iter().flatten().filter(|range| ids.contains(&range.range_id));

@@ -34,6 +34,8 @@ use crate::warning::{Warning, WarningKind};
 const CONFIRMATION_LASTS: SignedDuration = SignedDuration::from_secs(60);
 /// KWDB ends its process ten seconds after a request to shut down. A busy machine needs longer.
 const EXIT_TAKES: SignedDuration = SignedDuration::from_secs(30);
+/// The interval between polls while only the exit or the members' gossip is awaited.
+const NEAR_THE_EXIT: SignedDuration = SignedDuration::from_millis(500);
 
 /// Returns the node of the current step, and the nodes of the stop steps that directly follow it.
 fn nodes_stopped_together(state: &State) -> Vec<NodeId> {
@@ -63,7 +65,7 @@ pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp,
         for_first_gateway = health_queries().to_vec();
         for_first_gateway.extend([count.clone(), Query::Streams, Query::Pipes, Query::Jobs]);
     }
-    poll_gateways(state, at, &for_first_gateway, &[Query::Liveness, count])
+    poll_gateways(state, at, &for_first_gateway, &[Query::Liveness, Query::Nodes, count])
 }
 
 /// Stops `node`. The members take some seconds to see it down, so meanwhile this begins to stop the next
@@ -187,7 +189,8 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
 
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
     let will_not_be_restarted = has_stop_succeeded || successor.is_some() || owner_host(ctx, node).is_none();
-    if is_confirmed_down && will_not_be_restarted {
+    let has_vanished = down::may_skip_expiry(ctx, node) && down::has_vanished(ctx, node);
+    if (is_confirmed_down || has_vanished) && will_not_be_restarted {
         if successor.is_none()
             && let Some(waiting) = await_staying_down(ctx, node, &name)
         {
@@ -206,15 +209,20 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
             (None, ProcessState::Stopped) => "its process has ended".to_owned(),
             (None, _) => "its process was ended, and its host and address have not answered since".to_owned(),
         };
+        let seen = if is_confirmed_down { "its liveness has expired" } else { "it is down" };
         return Verdict::Done(format!(
-            "{name} is removed: {proof}, {needed} members confirm that its liveness has expired, and it \
-             holds no data"
+            "{name} is removed: {proof}, {needed} members confirm that {seen}, and it holds no data"
         ));
     }
 
     let is_seen_down_by_too_few = (1..needed).contains(&expired_views);
     if down::was_told_to_stop(ctx, node) || is_seen_down_by_too_few {
         ctx.wake(later(ctx.at, down::expires_in(ctx, node)));
+        if down::may_skip_expiry(ctx, node) {
+            let soon = later(ctx.at, NEAR_THE_EXIT);
+            let has_exited = process == ProcessState::Stopped;
+            ctx.wake(if has_exited { down::must_stay_down_until(ctx, node).max(soon) } else { soon });
+        }
         return Verdict::Wait(format!("the other members to see that {name} is gone"));
     }
     count_then_stop(ctx, gate, node, &name)

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::balance::shares;
+use super::leaving_nodes::down;
 use super::new_nodes::full_disks;
 use super::stages::rows;
 use super::vocabulary::names::{name, names, short_name, verb};
@@ -30,7 +31,8 @@ pub(super) fn build_poll(state: &State, work: &Verifying, at: Timestamp, left: &
     for_first_gateway.extend([Query::Streams, Query::Pipes]);
     for_first_gateway.extend(work.shares.clone());
 
-    let mut look = poll_gateways(state, at, &for_first_gateway, &[Query::Cluster, Query::Liveness]);
+    let mut look =
+        poll_gateways(state, at, &for_first_gateway, &[Query::Cluster, Query::Liveness, Query::Nodes]);
     look.processes.extend(left.iter().filter_map(|n| state.stop_target(*n, at)));
     look.certificates = super::certify::inspections_at_end(state, at);
     look
@@ -180,7 +182,9 @@ fn why_not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Opt
         (Fact::Unknown(why), _) => Some(format!("the replicas on {name} are unknown: {why}")),
         (Fact::Known(n), _) if *n > 0 => Some(format!("{name} holds {n} replicas")),
         (Fact::Known(_), Finish::LeaveDrained) => None,
-        (Fact::Known(_), Finish::Stop) if node.class != NodeClass::Removed => {
+        (Fact::Known(_), Finish::Stop)
+            if node.class != NodeClass::Removed && !down::has_vanished(ctx, id) =>
+        {
             Some(format!("{name} is still {}", node.class))
         }
         (Fact::Known(_), Finish::Stop) if ctx.looked.processes.get(&id) == Some(&ProcessState::Running) => {

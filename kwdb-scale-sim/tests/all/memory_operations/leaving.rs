@@ -69,19 +69,17 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
     }
 }
 
-/// At any pace, a scale-in sees within a second that the last replica has left. It believes that only after
-/// three readings that are five seconds apart, so about ten seconds later.
+/// At any pace, a scale-in sees within a second that the last replica has left. It believes that once the
+/// members have shown the mark for ten seconds, which they have long done at KWDB's own pace.
 #[tokio::test]
-async fn empty_node_is_noticed_within_a_second_and_confirmed_ten_seconds_later() {
+async fn empty_node_is_noticed_within_a_second_and_confirmed_ten_seconds_after_its_mark() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         for seed in sweep(1..=4) {
             let (noticed, confirmed) = seconds_until_noticed_and_confirmed(seed, pace).await;
             println!("{pace:?}, seed {seed}: noticed after {noticed:.2} s, confirmed after {confirmed:.2} s");
             assert!(noticed <= 1.0, "{pace:?}, seed {seed}: noticed after {noticed:.2} s");
-            assert!(
-                (10.0..=13.0).contains(&confirmed),
-                "{pace:?}, seed {seed}: confirmed after {confirmed:.2} s"
-            );
+            let longest = if pace == Pace::Server { 1.5 } else { 10.0 };
+            assert!(confirmed <= longest, "{pace:?}, seed {seed}: confirmed after {confirmed:.2} s");
         }
     }
 }

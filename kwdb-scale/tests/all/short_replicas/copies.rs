@@ -61,16 +61,26 @@ async fn change_has_its_short_copies_made_again_and_then_succeeds() {
 /// Balancing takes a replica from an old member, which then gets a new one from the short lease holder.
 #[tokio::test(start_paused = true)]
 async fn short_copy_that_has_been_copied_is_left_to_a_rewrite() {
-    let plant = plant_with_usual_ids(3).await;
-    plant.world.cluster().shorten_next_copies(2);
+    // Whether balancing gets to a short range before its cure depends on the timing.
+    let mut rewrites = 0;
+    for seconds_before_mark in [2, 5, 10, 20, 40] {
+        let plant = plant_with_usual_ids(3).await;
+        plant.world.cluster().shorten_next_copies(2);
+        let pause = Duration::from_secs(seconds_before_mark);
+        plant
+            .world
+            .when(|model| model.membership_status(NodeId(4)).is_some(), move |model| model.advance(pause));
 
-    let stopped = plant.start(Change::replace(["n3"], ["n9"])).await.wait().await.unwrap_err();
-
-    assert_eq!(stopped.reason(), Some(StopReason::ShortReplica), "{stopped}");
-    assert_eq!(plant.world.cluster().ranges_without_complete_replica(), []);
-    rewrite_rows(&plant.world);
-    plant.resume().await.wait().await.unwrap();
-    plant.assert_whole();
+        if let Err(stopped) = plant.start(Change::replace(["n3"], ["n9"])).await.wait().await {
+            assert_eq!(stopped.reason(), Some(StopReason::ShortReplica), "{stopped}");
+            assert_eq!(plant.world.cluster().ranges_without_complete_replica(), []);
+            rewrite_rows(&plant.world);
+            plant.resume().await.wait().await.unwrap();
+            rewrites += 1;
+        }
+        plant.assert_whole();
+    }
+    assert!(rewrites > 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,9 +1,13 @@
 //! An operation holds the data still while a replica may be short.
 
+use std::sync::{Arc, Mutex};
+
 use kwdb_scale::core::journal::{Act, Record};
 use kwdb_scale::core::policy::TS_REBALANCE;
+use kwdb_scale::core::ports::Journals as _;
+use kwdb_scale::core::rows::{Query, Rows};
 use kwdb_scale::core::topology::RangeId;
-use kwdb_scale::{ResumeOptions, State};
+use kwdb_scale::{Pace, ResumeOptions, State};
 
 use super::copies::plant_with_usual_ids;
 use super::held_balancing::{has_warning, is_off, stored_balancing};
@@ -16,8 +20,12 @@ const COPY: Duration = Duration::from_secs(40);
 impl Plant {
     /// Returns once n4 is being emptied, which takes minutes.
     pub(super) async fn start_slow_removal(&self) -> Operation {
+        self.start_slow_removal_at(Pace::default()).await
+    }
+
+    async fn start_slow_removal_at(&self, pace: Pace) -> Operation {
         self.world.cluster().set_series_costs("plant", "meters", Duration::ZERO, COPY).unwrap();
-        let operation = self.start(Change::remove(["n4"])).await;
+        let operation = self.start(Change::remove(["n4"]).pace(pace)).await;
         until(&operation, |snapshot| snapshot.replicas.is_some()).await;
         operation
     }
@@ -53,31 +61,41 @@ impl Plant {
     fn count_lost_ranges(&self) -> usize {
         self.world.cluster().ranges_without_complete_replica().len()
     }
+}
 
-    async fn ranges_being_copied(&self) -> Vec<RangeId> {
-        let observation = self.cluster.observe().await.unwrap();
-        let ranges = observation.ranges.known().unwrap().iter();
-        ranges.filter(|range| !range.learners.is_empty()).map(|range| range.range_id).collect()
-    }
+fn ranges_being_copied(model: &kwdb_scale_sim::model::Cluster) -> Vec<RangeId> {
+    let Rows::Ranges(ranges) = model.rows(&SimHost::numbered(3).address, &Query::Ranges).unwrap().rows else {
+        panic!()
+    };
+    ranges.iter().filter(|range| !range.learners.is_empty()).map(|range| range.range_id).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn loss_during_a_removal_spreads_only_through_the_copies_that_had_begun() {
     let plant = Plant::with_members(4).await;
-    let operation = plant.start_slow_removal().await;
-    let begun = plant.ranges_being_copied().await;
+    // With requests, nearly all copies would have begun before the members show their restarts.
+    let operation = plant.start_slow_removal_at(Pace::Server).await;
+    let begun = Arc::new(Mutex::new(ranges_being_copied(&plant.world.cluster())));
+    let begun_by_recommission = begun.clone();
+    plant.world.when(
+        |model| !crate::network::is_marked(model, LEAVING),
+        move |model| begun_by_recommission.lock().unwrap().extend(ranges_being_copied(model)),
+    );
 
     let cut_at = plant.world.now();
     plant.cut_power_of("n1", NodeId(1));
     plant.cut_power_of("n2", NodeId(2));
-    until(&operation, |_| !plant.is_marked(LEAVING)).await;
-    assert!(plant.world.now() < cut_at + COPY, "the mark has lasted until the next copies");
-
     let stopped = operation.wait().await.unwrap_err();
     plant.world.advance(20 * MINUTE);
 
+    let records = plant.world.journals().open(&operation.id()).await.unwrap().records().await.unwrap();
+    let recommission = records
+        .iter()
+        .find(|entry| matches!(entry.record, Record::Intent { act: Act::Recommission { .. }, .. }));
+    assert!(recommission.unwrap().at < cut_at + COPY, "the mark has lasted until the next copies");
     assert_eq!(stopped.reason(), Some(StopReason::ShortReplica), "{stopped}");
     let lost = plant.world.cluster().ranges_without_complete_replica();
+    let begun = begun.lock().unwrap().clone();
     assert!(lost.iter().all(|range| begun.contains(range)), "{lost:?}, {begun:?}");
     assert!(!plant.is_marked(LEAVING) && is_off(&plant.world) && is_running(&plant.world, 4));
     assert!(plant.findings_of_status().await.contains(&"rows-uncompared".to_owned()));
@@ -144,13 +162,17 @@ async fn removal_of_the_short_node_itself_goes_on() {
 async fn member_that_keeps_crashing_ends_the_marks() {
     let plant = Plant::with_members(4).await;
     let operation = plant.start_slow_removal().await;
+    plant.world.cluster().set_series_costs("plant", "meters", Duration::ZERO, 10 * COPY).unwrap();
 
+    let journal = plant.world.journals().open(&operation.id()).await.unwrap();
     let mut crashes = 0;
     while operation.snapshot().end.is_none() {
-        if plant.is_marked(LEAVING) && operation.ledger().why_data_is_held().is_none() {
+        let records = journal.records().await.unwrap();
+        let holds = records.iter().filter(|entry| matches!(entry.record, Record::DataHeld { .. }));
+        let is_last_crash_seen = holds.count() == crashes;
+        if is_last_crash_seen && plant.is_marked(LEAVING) && operation.ledger().why_data_is_held().is_none() {
             plant.crash("n2");
             crashes += 1;
-            until(&operation, |_| operation.ledger().why_data_is_held().is_some()).await;
         }
         tokio::task::yield_now().await;
     }

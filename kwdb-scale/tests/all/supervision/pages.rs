@@ -165,6 +165,8 @@ async fn idle_or_paused_site_costs_no_more_than_under_a_controller_without_the_w
         let world = site();
         if is_paused {
             begin_removal(&world, &Cluster::simulated(&world)).await.pause().await.unwrap();
+            // The copies that have begun end, and would be counted.
+            world.advance(30 * MINUTE);
         }
 
         let (builder, supervised) = Tally::builder(&world, Duration::ZERO);

@@ -386,7 +386,7 @@ impl Run<'_> {
 
     pub(super) fn release_holds(&self) {
         for alert in self.site.alerts() {
-            if let Alert::ZoneMajority { token, .. } = &alert {
+            if let Alert::ZoneMajority { token, .. } | Alert::CountCrashed { token, .. } = &alert {
                 self.site.state().released.push(token.clone());
             }
             if let Alert::Held { operation, token, .. } = alert {

@@ -182,6 +182,8 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     let mut world = World::new(4);
     let plan = make_plan_at(pace, &world, scale_in_of(&[4]));
     world.queue = queue;
+    // With a status, the time of the samples would pass while the replicas move, and hide that.
+    world.status = None;
     let began = world.now;
     let (world, end, _) = Run::new(world, plan).run_to_end();
     assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);

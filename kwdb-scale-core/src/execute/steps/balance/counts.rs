@@ -1,25 +1,33 @@
-//! Reads the numbers of ranges and leases that the stores report, and how full the new nodes are by them.
+//! Counts the ranges of each store, and how full the new nodes are by them.
+
+use std::collections::BTreeMap;
 
 use crate::execute::steps::vocabulary::names::name;
 use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::fact::Fact;
-use crate::topology::{NodeClass, NodeId};
+use crate::rows::RangeRow;
+use crate::topology::{NodeClass, NodeId, StoreId};
 
 pub(in crate::execute) struct Count {
     pub node: NodeId,
     /// Display name: the node, and also the store if the node has several.
     pub label: String,
     pub ranges: u64,
-    pub leases: u64,
 }
 
-/// Returns the counts of every store of the live members, or the reason why they are unavailable.
-pub(in crate::execute) fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
-    let now = match &ctx.obs.server_time {
-        Fact::Known(now) => *now,
+/// Returns all ranges and the counts of every store of the live members, or the reason why they are unavailable.
+/// The counts come from the descriptors, because a store's own gauge is up to ten seconds old.
+pub(in crate::execute) fn read_store_counts<'a>(
+    ctx: &Ctx<'a>,
+) -> Result<(&'a [RangeRow], Vec<Count>), String> {
+    let ranges = match &ctx.obs.ranges {
+        Fact::Known(ranges) => ranges,
         Fact::Unknown(why) => return Err(why.clone()),
     };
-    let limit = ctx.state.policy().max_status_age;
+    let mut replicas: BTreeMap<StoreId, u64> = BTreeMap::new();
+    for store in ranges.iter().flat_map(|range| &range.replicas) {
+        *replicas.entry(*store).or_default() += 1;
+    }
 
     // A failed query says nothing about any one node.
     if ctx.obs.nodes.values().all(|node| node.stores.is_empty())
@@ -38,18 +46,10 @@ pub(in crate::execute) fn read_store_counts(ctx: &Ctx<'_>) -> Result<Vec<Count>,
             if node.stores.len() > 1 {
                 label.push_str(&format!(" {}", store.id));
             }
-
-            let is_fresh = store.status.updated_at.is_some_and(|t| now.duration_since(t) <= limit);
-            if !is_fresh {
-                return Err(format!("the status of {} is stale", store.id));
-            }
-            let Some((ranges, leases)) = store.status.range_count.zip(store.status.lease_count) else {
-                return Err(format!("the counts of {} are NULL", store.id));
-            };
-            list.push(Count { node: node.id, label, ranges, leases });
+            list.push(Count { node: node.id, label, ranges: replicas.get(&store.id).copied().unwrap_or(0) });
         }
     }
-    if list.is_empty() { Err("no live member is known".into()) } else { Ok(list) }
+    if list.is_empty() { Err("no live member is known".into()) } else { Ok((ranges, list)) }
 }
 
 /// Returns how many ranges the new nodes have, and how many they should get. Keeps the latter in `reported`.
@@ -73,7 +73,7 @@ pub(in crate::execute) fn fill_of(
 
 /// Returns the total for the progress line "30 of 80 ranges on the new nodes", where `ranges` is 30.
 ///
-/// The `computed` total wavers, because a store counts a replica for a while after it has moved. So the total
+/// The `computed` total wavers, because a range has one more replica while it moves. So the total
 /// that was last `reported` stays, until `ranges` exceeds it or `computed` differs by more than an eighth.
 fn steady_share(reported: Option<u64>, computed: u64, ranges: u64) -> u64 {
     match reported {

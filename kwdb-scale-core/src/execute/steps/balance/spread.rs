@@ -11,7 +11,7 @@
 //! * The order of the ranges is pseudo-random, and small ranges do not overtake more than a few large ones.
 //! * Time-series ranges come first, up to their exact share. There may be only five, which hold most of the
 //!   data.
-//! * If those cannot be requested, [`Pace::Tail`] requests nothing until KWDB has moved them.
+//! * If those cannot be requested, only [`Pace::Full`] requests anything before KWDB has moved them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +23,8 @@ use crate::execute::moves::lists::listed_moves;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::moves::permission::is_balancing_series;
 use crate::execute::moves::receivers::Speed;
+use crate::execute::state::State;
 use crate::execute::state::work::{Balancing, Rounds};
-use crate::execute::state::{State, scan_pause};
 use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::fact::Fact;
 use crate::observation::volume::shuffled;
@@ -40,14 +40,10 @@ const TRIAL_RANGES: usize = 16;
 /// Number of consecutive rounds without a move after which requests end. At the default interval they outlast
 /// the 5 s for which KWDB avoids a store after a failed copy.
 const MAX_FUTILE_ROUNDS: u32 = 5;
+const CONCLUSIVE_ROUNDS: u32 = 2;
 /// Number of large ranges for each new store that small ones may overtake, including those that are being
 /// copied.
 const LARGE_AHEAD: usize = 2;
-
-/// Returns `true` if the next poll has to list the ranges for a new round.
-pub(in crate::execute) fn is_scan_due(work: &Balancing, at: Timestamp) -> bool {
-    work.rounds.is_on && work.moves.watch.scan_due(at)
-}
 
 pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Timestamp, look: &mut Look) {
     let gateways = state.gateways(at);
@@ -59,7 +55,21 @@ pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Times
     work.moves.query_lease_holders(state, at, Vec::new(), look);
 }
 
-pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
+/// Returns `true` if no request is open, and no further one would bring a new node a replica.
+pub(in crate::execute) fn are_requests_over(ctx: &Ctx<'_>, work: &Balancing) -> bool {
+    let Rounds { is_on, is_over, futile, .. } = work.rounds;
+    (!is_on || is_over || futile > Some(0)) && ctx.state.requests.open().next().is_none()
+}
+
+/// Returns `true` if the allocator was asked about ranges in several rounds, and has moved none. One round is not
+/// enough, because the first request for a range often moves only its lease.
+pub(in crate::execute) fn has_allocator_declined(ctx: &Ctx<'_>, work: &Balancing) -> bool {
+    work.rounds.futile >= Some(CONCLUSIVE_ROUNDS) && ctx.state.requests.open().next().is_none()
+}
+
+/// Returns `true` if this poll has allowed requests, or shows that the requests of the last one have moved a
+/// replica.
+pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) -> bool {
     let Balancing { moves, rounds, .. } = work;
     for (range, _) in &ctx.looked.nudged {
         moves.to_request.retain(|other| other != range);
@@ -67,6 +77,7 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
     }
 
     let pace = ctx.state.ledger.plan.request.options.pace;
+    let has_answers = !rounds.answered.is_empty();
     let was_on = rounds.is_on;
     rounds.is_on = pace != Pace::Server && !rounds.is_over && are_requests_harmless(ctx);
     if !rounds.is_on {
@@ -77,13 +88,6 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
         moves.to_request = offered;
     }
 
-    if was_on && ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges) {
-        moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
-    }
-    if rounds.is_on {
-        ctx.wake(moves.watch.next_scan().unwrap_or(ctx.at));
-    }
-
     let window = requestable_now(
         &moves.to_request,
         listed_moves(ctx.looked).unwrap_or_default(),
@@ -91,7 +95,7 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
         &rounds.filling,
     );
     let moving = Moving {
-        pace: if moves.to_request.is_empty() { Pace::Server } else { pace },
+        pace: if rounds.is_on { pace } else { Pace::Server },
         left: moves.watch.left(),
         watch: &moves.watch,
         leaving: &[],
@@ -100,6 +104,9 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
         wanted: &|row| window.contains(&row.range.range_id),
     };
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
+
+    let has_moved = has_answers && rounds.futile == Some(0);
+    rounds.is_on && (!was_on || has_moved)
 }
 
 /// Returns `true` if ranges may be nudged towards the new nodes: no pause is due, the cluster has several
@@ -153,7 +160,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     }
     // KWDB balances only the number of ranges, so relational ones that arrive first would keep time-series
     // ranges out.
-    let kwdb_moves_series_first = awaits_series && !requests_series && pace == Pace::Tail;
+    let kwdb_moves_series_first = awaits_series && !requests_series && pace != Pace::Full;
     if rounds.is_over || kwdb_moves_series_first {
         return Some((left, Vec::new()));
     }

@@ -44,11 +44,6 @@ fn layout(obs: &Observation) -> Layout {
     Layout::new(obs, obs.of_class(NodeClass::Member), &[])
 }
 
-/// Returns `true` if [`target_range_counts`] depends on the replication factors.
-pub(in crate::execute) fn need_factors(obs: &Observation) -> bool {
-    layout(obs).has_zones()
-}
-
 /// Counts the ranges by their number of replicas.
 pub(in crate::execute) fn count_by_factor<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>) -> Factors {
     let mut factors = Factors::new();

@@ -24,6 +24,23 @@ pub(in crate::execute) fn count_expired_views(ctx: &Ctx<'_>, node: NodeId) -> us
     rows.filter(|(row, now)| row.expiration.is_some_and(|e| e <= *now)).count()
 }
 
+/// Returns `true` if the node's host shows that its process has ended, and enough members miss its gossip. That
+/// takes them 4 s, whereas its liveness lasts for up to 15 s. The next observation waits for the rest.
+pub(in crate::execute) fn has_vanished(ctx: &Ctx<'_>, node: NodeId) -> bool {
+    let views = gateway_views(ctx.looked);
+    let rows = views.iter().filter_map(|view| view.nodes()?.iter().find(|row| row.node_id == node));
+    let missing_views = rows.filter(|row| row.is_live == Some(false)).count();
+
+    ctx.looked.processes.get(&node) == Some(&ProcessState::Stopped)
+        && missing_views >= ctx.state.views_needed()
+}
+
+/// Returns `true` if the stop of a node that has [vanished](has_vanished) need not wait for its liveness to expire.
+pub(in crate::execute) fn may_skip_expiry(ctx: &Ctx<'_>, node: NodeId) -> bool {
+    let ledger = &ctx.state.ledger;
+    ledger.ended_there.contains(&node) && ledger.plan.may_skip_expiry(ledger.cursor, node)
+}
+
 /// Returns the time until the node's liveness has expired for every member that answered.
 pub(in crate::execute) fn expires_in(ctx: &Ctx<'_>, node: NodeId) -> SignedDuration {
     let views = gateway_views(ctx.looked);
@@ -94,12 +111,14 @@ pub(in crate::execute) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired_views: us
 
 /// Returns the time until which a stopped node must stay down: the policy's `stays_down` after its liveness
 /// expired. If its host has continuously shown the process as exited, counts from the earliest possible
-/// expiry instead, if that is sooner.
+/// expiry instead, or from the exit if the stop [may skip the expiry](may_skip_expiry).
 pub(in crate::execute) fn must_stay_down_until(ctx: &Ctx<'_>, node: NodeId) -> Timestamp {
     let stays_down = ctx.state.policy().stays_down;
     let down = ctx.state.stops.tracked(node);
     let since_expiry = later(down.and_then(|d| d.expired_since).unwrap_or(ctx.at), stays_down);
-    let since_end =
-        down.and_then(|d| d.ended_since).map(|since| later(since, LEAST_EXPIRY.saturating_add(stays_down)));
+
+    let after_exit =
+        if may_skip_expiry(ctx, node) { stays_down } else { LEAST_EXPIRY.saturating_add(stays_down) };
+    let since_end = down.and_then(|d| d.ended_since).map(|since| later(since, after_exit));
     since_end.map_or(since_expiry, |until| until.min(since_expiry))
 }

@@ -3,11 +3,16 @@
 //! Nodes are empty if two remaining members count no replica on their stores in several samples, spaced by
 //! the server's clock, while the nodes stay marked. If the port can read the decommission status, that must
 //! also show zero through both members in each sample. A node's own gauges are never used.
+//!
+//! The samples stand for two facts: no replica is hidden in an unfinished joint configuration, and no member can
+//! still add one. The status shows the first. So one sample with a status is enough, once [every member has long
+//! seen the marks](spread_of_marks).
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
+use super::spread_of_marks;
 use crate::execute::event::{Look, Progress};
 use crate::execute::moves::lists::{is_list_whole, listed_moves};
 use crate::execute::state::work::Removal;
@@ -87,6 +92,7 @@ pub(in crate::execute) fn block_unless_marked(
     }
 
     work.samples.reset();
+    work.marks_shown.clear();
     let name = name(&ctx.state.ledger, id);
     Some(verdict::wait_or_time_out(ctx, format!("{needed} members to confirm that {name} is still marked")))
 }
@@ -202,12 +208,16 @@ impl Counts {
         let wanted = ctx.state.policy().samples.max(1);
         let spacing = ctx.state.policy().sample_spacing;
         let agreeing = work.samples.add(server_time, spacing);
-        if agreeing >= wanted {
+        let statuses = ctx.looked.statuses.iter().filter(|(_, status)| matches!(status, Ok(Some(_)))).count();
+        let final_from = if statuses >= needed { spread_of_marks::final_from(ctx, work) } else { None };
+        if agreeing >= wanted || final_from.is_some_and(|time| time <= server_time) {
             return Ok(agreeing);
         }
 
-        let due = later(ctx.at, work.samples.next_in(server_time, spacing));
-        wake_for_count(ctx, work, due);
+        let until_sample = work.samples.next_in(server_time, spacing);
+        let pause =
+            final_from.map_or(until_sample, |time| until_sample.min(time.duration_since(server_time)));
+        wake_for_count(ctx, work, later(ctx.at, pause));
         let names = names(&ctx.state.ledger, nodes);
         let is = verb(nodes, "is", "are");
         Err(Verdict::Wait(format!("confirmation that {names} {is} empty ({agreeing} of {wanted})")))

@@ -3,3 +3,4 @@
 pub(in crate::execute) mod boot;
 pub(in crate::execute) mod down;
 pub(in crate::execute) mod emptiness;
+pub(in crate::execute) mod spread_of_marks;

@@ -92,6 +92,7 @@ pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work
 
     work.errands = Errands { failed_member: Some(trouble.member), ..Errands::default() };
     work.rivals = Rivals::default();
+    work.removal.marks_shown.clear();
     ctx.state.timers.note_progress();
     Some(retreat::keep_trying(ctx, nodes))
 }

@@ -19,8 +19,8 @@ pub(in crate::execute) fn progress(ctx: &Ctx<'_>, work: &mut Joining, joining: N
         return None;
     }
 
-    let counts = read_store_counts(ctx).ok()?;
-    let factors = count_by_factor(ctx.obs.ranges.known()?);
+    let (all_ranges, counts) = read_store_counts(ctx).ok()?;
+    let factors = count_by_factor(all_ranges);
     let targets =
         target_range_counts(ctx.obs, &factors, counts.iter().map(|count| (count.node, count.ranges)));
 

@@ -2,4 +2,5 @@
 
 pub(in crate::execute) mod interrupted;
 pub(in crate::execute) mod limits;
+pub(in crate::execute) mod rate;
 pub(in crate::execute) mod stall;
