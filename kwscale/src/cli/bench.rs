@@ -57,8 +57,11 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "BYTES")]
     pub(crate) rate: Option<Rate>,
     /// The --pace that kwscale uses.
-    #[arg(long, value_enum, default_value = "full")]
+    #[arg(long, value_enum, default_value = "adaptive")]
     pub(crate) pace: PaceArg,
+    /// Add this many clients that read without a pause, and report their statements a second.
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "secure", value_parser = clap::value_parser!(u32).range(..=64))]
+    pub(crate) busy_clients: u32,
     /// Use a secure cluster.
     #[arg(long)]
     pub(crate) secure: bool,

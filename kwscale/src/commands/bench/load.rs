@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kwdb_scale::core::topology::Address;
 use kwdb_scale_sim::lab::{Lab, LabError};
 use tokio::time::sleep;
 
@@ -92,6 +93,8 @@ type Sample = (Instant, Duration);
 pub(super) struct Latencies {
     writes: Vec<Sample>,
     reads: Vec<Sample>,
+    /// The start of each statement of the busy clients.
+    pub(super) busy_reads: Vec<Instant>,
 }
 
 impl Latencies {
@@ -109,7 +112,14 @@ impl Latencies {
             client_p99_ms: p99_ms(self.reads.iter().chain(&self.writes), end),
             read_p99_ms: p99_ms(self.reads.iter(), end),
             write_p99_ms: p99_ms(self.writes.iter(), end),
+            busy_per_second: self.busy_per_second(end),
         }
+    }
+
+    fn busy_per_second(&self, end: Option<Instant>) -> Option<f64> {
+        let in_time = self.busy_reads.iter().filter(|at| end.is_none_or(|end| **at < end));
+        let seconds = in_time.clone().max()?.duration_since(*in_time.clone().min()?).as_secs_f64();
+        (seconds > 0.0).then(|| in_time.count() as f64 / seconds)
     }
 }
 
@@ -130,12 +140,7 @@ pub(super) async fn client(
     let mut latencies = Latencies::default();
     let mut rounds = 0;
     while !is_over.load(Ordering::Relaxed) {
-        let [write, read] = match sensors {
-            Some(sensors) => sensors.client_round(rounds),
-            None => {
-                ["UPSERT INTO client VALUES (1, 1)", "SELECT v FROM client WHERE k = 1"].map(str::to_owned)
-            }
-        };
+        let [write, read] = write_and_read(sensors, rounds);
         for (statement, samples) in [(write, &mut latencies.writes), (read, &mut latencies.reads)] {
             let begun = Instant::now();
             session.run(&statement).await?;
@@ -147,6 +152,29 @@ pub(super) async fn client(
     Ok((rounds, latencies))
 }
 
+/// Reads without a pause until `is_over` is set. Returns the start of each statement.
+pub(super) async fn busy_client(
+    gateway: &Address,
+    sensors: Option<Sensors>,
+    is_over: &AtomicBool,
+) -> Result<Vec<Instant>, Failure> {
+    let session = Session::connect(gateway).await?;
+    let mut starts = Vec::new();
+    while !is_over.load(Ordering::Relaxed) {
+        let [_, read] = write_and_read(sensors, starts.len() as u64);
+        starts.push(Instant::now());
+        session.run(&read).await?;
+    }
+    Ok(starts)
+}
+
+fn write_and_read(sensors: Option<Sensors>, round: u64) -> [String; 2] {
+    match sensors {
+        Some(sensors) => sensors.client_round(round),
+        None => ["UPSERT INTO client VALUES (1, 1)", "SELECT v FROM client WHERE k = 1"].map(str::to_owned),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,7 +183,7 @@ mod tests {
     fn slow_statements_are_counted_although_the_percentile_hides_them() {
         let now = Instant::now();
         let mut latencies =
-            Latencies { reads: vec![(now, Duration::from_millis(10)); 1000], writes: Vec::new() };
+            Latencies { reads: vec![(now, Duration::from_millis(10)); 1000], ..Latencies::default() };
         latencies.writes.extend([2, 3].map(|seconds| (now, Duration::from_secs(seconds))));
 
         // Two slow statements among 1,002 are fewer than 1 %.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
+use futures_util::future::try_join_all;
 use kwdb_scale::core::fact::Fact;
 use kwdb_scale::core::observation::Observation;
 use kwdb_scale::core::observation::health::range_health;
@@ -73,14 +74,7 @@ impl<'a> Rig<'a> {
             return Err(Failure::other("the cluster has no hosts"));
         };
 
-        // Write a second configuration, which controls the nodes through the admin RPC.
-        let file = lab::cluster_file(&info);
-        let control = rpc_cluster_file(&info);
-        let text = std::fs::read_to_string(&file)
-            .map_err(|e| Failure::other(format!("{} cannot be read: {e}", file.display())))?;
-        std::fs::write(&control, text.replacen("[cluster]\n", "[cluster]\ncontrol = \"rpc\"\n", 1))
-            .map_err(|e| Failure::other(format!("{} cannot be written: {e}", control.display())))?;
-        let cluster = Cluster::open(&file).await?;
+        let cluster = Cluster::open(&write_cluster_file(&info)?).await?;
         let sensors = args.ts_tables.map(|tables| Sensors::new(tables, args.range_size));
         if let Some(sensors) = sensors {
             ui.say("loading the time-series tables …");
@@ -224,8 +218,14 @@ impl<'a> Rig<'a> {
         }
 
         let session = Session::connect(gateway).await?;
-        let (done, (written, latencies)) =
-            tokio::try_join!(working, load::client(&session, self.sensors, &is_over))?;
+        let busy_clients =
+            (0..self.args.busy_clients).map(|_| load::busy_client(gateway, self.sensors, &is_over));
+        let (done, (written, mut latencies), busy_reads) = tokio::try_join!(
+            working,
+            load::client(&session, self.sensors, &is_over),
+            try_join_all(busy_clients)
+        )?;
+        latencies.busy_reads = busy_reads.concat();
         if let Some(sensors) = self.sensors {
             let rows = sensors.prove(&session, &self.cluster, written).await?;
             self.ui.say(format_args!(
@@ -247,7 +247,25 @@ fn backup_directory(info: &LabInfo) -> PathBuf {
     info.dir.join("copy")
 }
 
-/// Returns the path of a copy of the lab's `cluster.toml` that requires the admin RPC.
+/// Writes a copy of the lab's `cluster.toml` that requires the admin RPC, and has the default policy in place of a
+/// lab's shorter waits.
+fn write_cluster_file(info: &LabInfo) -> Result<PathBuf, Failure> {
+    let original = lab::cluster_file(info);
+    let unreadable = |why: String| Failure::other(format!("{} cannot be read: {why}", original.display()));
+    let text = std::fs::read_to_string(&original).map_err(|e| unreadable(e.to_string()))?;
+    let mut spec: toml::Table = text.parse().map_err(|e: toml::de::Error| unreadable(e.to_string()))?;
+
+    spec.remove("policy");
+    if let Some(toml::Value::Table(cluster)) = spec.get_mut("cluster") {
+        cluster.insert("control".to_owned(), "rpc".into());
+    }
+
+    let copy = rpc_cluster_file(info);
+    std::fs::write(&copy, spec.to_string())
+        .map_err(|e| Failure::other(format!("{} cannot be written: {e}", copy.display())))?;
+    Ok(copy)
+}
+
 fn rpc_cluster_file(info: &LabInfo) -> PathBuf {
     info.dir.join("bench.toml")
 }

@@ -17,14 +17,12 @@ const FEW_REPLICAS: u64 = 32;
 const FAST_POLL: Duration = Duration::from_millis(200);
 
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
-    // Runs are ranked by the seconds until the node was empty, or else until all commands had ended.
-    let seconds_until_empty = |way: &Measurement| way.empty_s.unwrap_or(way.whole_s);
     let (documented, kwscale, runs) = compare(
         ui,
         rig,
         async || measure_documented(rig).await,
         async || measure_kwscale(rig).await,
-        seconds_until_empty,
+        |way| way.whole_s,
     )
     .await?;
     let ratio = kwscale.whole_s / documented.whole_s.max(f64::MIN_POSITIVE);

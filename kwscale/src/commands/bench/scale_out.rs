@@ -19,16 +19,15 @@ use crate::terminal::Ui;
 const SPREAD: f64 = 0.9;
 
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
-    let seconds_until_spread = |way: &Measurement| way.spread_s.unwrap_or(f64::INFINITY);
     let (documented, kwscale, runs) = compare(
         ui,
         rig,
         async || measure_documented(rig).await,
         async || measure_kwscale(rig).await,
-        seconds_until_spread,
+        |way| way.finished_s().unwrap_or(f64::INFINITY),
     )
     .await?;
-    let ratio = kwscale.spread_s.zip(documented.spread_s).map(|(ours, theirs)| ours / theirs);
+    let ratio = kwscale.finished_s().zip(documented.finished_s()).map(|(ours, theirs)| ours / theirs);
     let schema = "kwscale.bench-scale-out/v1";
     let report = Report { schema, ranges: rig.ranges, documented, kwscale, ratio, runs };
     if ui.json() {

@@ -21,6 +21,9 @@ pub(crate) struct Percentiles {
     /// Unlike a percentile, these two can be compared between runs of different lengths.
     pub(crate) longest_ms: Option<f64>,
     pub(crate) over_a_second: Option<usize>,
+    /// The statements a second of all `--busy-clients` together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) busy_per_second: Option<f64>,
 }
 
 fn row(name: &str, cells: &[impl Display]) -> String {
@@ -42,11 +45,14 @@ fn ratio(ours: Option<f64>, theirs: Option<f64>) -> String {
 /// Compares a client's latencies under the documented commands (`theirs`) and under kwscale (`ours`).
 fn latencies(theirs: Percentiles, ours: Percentiles) -> String {
     let count = |count: Option<usize>| count.map_or_else(|| "-".to_owned(), |count| count.to_string());
+    let throughput = theirs.busy_per_second.zip(ours.busy_per_second).map_or_else(String::new, |(theirs, ours)| {
+        format!("\nstatements a second of the busy clients: {theirs:.0} with the documented commands, {ours:.0} with kwscale")
+    });
     format!(
         "99th percentile of a client's reads: {} with the documented commands, {} with kwscale\n\
          99th percentile of its writes: {} with the documented commands, {} with kwscale\n\
          its longest statement: {} with the documented commands, {} with kwscale\n\
-         its statements over a second: {} with the documented commands, {} with kwscale",
+         its statements over a second: {} with the documented commands, {} with kwscale{throughput}",
         milliseconds(theirs.read_p99_ms),
         milliseconds(ours.read_p99_ms),
         milliseconds(theirs.write_p99_ms),

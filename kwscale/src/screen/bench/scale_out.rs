@@ -27,6 +27,11 @@ pub(crate) struct Measurement {
 }
 
 impl Measurement {
+    /// Returns when both the command had ended and the data was spread.
+    pub(crate) fn finished_s(&self) -> Option<f64> {
+        Some(self.spread_s?.max(self.whole_s))
+    }
+
     fn table_row(&self, name: &str) -> String {
         let cells = [
             seconds(self.spread_s),
@@ -34,6 +39,7 @@ impl Measurement {
             self.bytes.map_or("-".to_owned(), size),
             seconds(self.limit_s),
             seconds(Some(self.whole_s)),
+            seconds(self.finished_s()),
         ];
         row(name, &cells)
     }
@@ -45,7 +51,7 @@ pub(crate) struct Report {
     pub(crate) ranges: usize,
     pub(crate) documented: Measurement,
     pub(crate) kwscale: Measurement,
-    /// Ratio of the times until the data was spread.
+    /// Ratio of the times until the command had ended and the data was spread.
     pub(crate) ratio: Option<f64>,
     /// The documented command and kwscale in each run.
     pub(crate) runs: Vec<(Measurement, Measurement)>,
@@ -58,14 +64,15 @@ impl Report {
         let Self { ranges, documented, kwscale, .. } = self;
         let spread_ratio = ratio(kwscale.spread_s, documented.spread_s);
         let moves_ratio = ratio(Some(kwscale.moves as f64), Some(documented.moves as f64));
+        let finished_ratio = ratio(kwscale.finished_s(), documented.finished_s());
         let forecast = kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default();
 
         let lines = [
             format!("{ranges} ranges, 3 nodes to 4\n"),
-            row("", &["90 % spread", "moves", "on the node", "limit", "command"]),
+            row("", &["90 % spread", "moves", "on the node", "limit", "command", "finished"]),
             documented.table_row("documented command"),
             kwscale.table_row(our_name),
-            row("ratio", &[spread_ratio, moves_ratio]),
+            row("ratio", &[&spread_ratio, &moves_ratio, "", "", "", &finished_ratio]),
             String::new(),
             latencies(documented.latency, kwscale.latency),
             format!("the plan said:\n{forecast}"),

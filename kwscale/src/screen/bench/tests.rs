@@ -10,6 +10,7 @@ const LATENCY: Percentiles = Percentiles {
     write_p99_ms: Some(34.0),
     longest_ms: Some(1500.0),
     over_a_second: Some(2),
+    busy_per_second: Some(480.0),
 };
 const UNMEASURED: Percentiles = Percentiles {
     client_p99_ms: None,
@@ -17,6 +18,7 @@ const UNMEASURED: Percentiles = Percentiles {
     write_p99_ms: None,
     longest_ms: None,
     over_a_second: None,
+    busy_per_second: None,
 };
 
 #[test]
