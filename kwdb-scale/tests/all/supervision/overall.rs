@@ -66,7 +66,7 @@ fn world_with(members: u16, data: Data) -> World {
 
 const LARGEST_FACTOR: f64 = 2.2;
 
-/// No fixed wait ends an operation, so its last seconds cannot be told within any factor.
+/// These seconds are added to both times, because a factor alone is too strict when little time is left.
 const SLACK_SECONDS: f64 = 20.0;
 
 /// From a third of the way on, the time left must be within [`LARGEST_FACTOR`], once both have [`SLACK_SECONDS`] more.
