@@ -142,6 +142,33 @@ async fn graceful_restart_begins_no_hold() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restarts_that_show_one_poll_apart_begin_a_hold() {
+    let mut plant = Plant::with_members(4).await;
+    let polls_since_restart = Arc::new(Mutex::new(None));
+    let polls = polls_since_restart.clone();
+    let show_restarts = move |gateway: &Address, answer: Result<Answer, PortError>| {
+        let mut answer = answer?;
+        if let Rows::Nodes(nodes) = &mut answer.rows
+            && let Some(polls) = polls.lock().unwrap().as_mut()
+        {
+            *polls += usize::from(*gateway == SimHost::numbered(1).address);
+            assert!(*polls < 2000, "the hosts are asked in turn for ever");
+            for node in nodes[1..3].iter_mut().take(*polls) {
+                node.started_at = node.started_at.map(|start| start + Duration::from_secs(1));
+            }
+        }
+        Ok(answer)
+    };
+    plant.cluster = plant.cluster_with_answers(show_restarts).await;
+    let operation = plant.start_slow_removal().await;
+
+    *polls_since_restart.lock().unwrap() = Some(0);
+
+    operation.wait().await.unwrap();
+    assert_eq!(plant.count_holds().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn removal_of_the_short_node_itself_goes_on() {
     let plant = Plant::with_members(4).await;
     let operation = plant.start_slow_removal().await;

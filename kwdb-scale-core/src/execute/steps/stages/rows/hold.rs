@@ -77,18 +77,20 @@ fn find_crashed(ctx: &mut Ctx<'_>) -> Option<Vec<NodeId>> {
         }
     }
 
-    let was_shut_down = |node: &Node| ctx.looked.shutdowns.get(&node.id).copied();
-    state.returns.to_ask.clear();
-    for (node, started_at) in restarted.iter().filter(|(node, _)| was_shut_down(node).is_none()) {
-        let question = node.address.known().map(|address| (node.id, address.clone(), *started_at));
-        state.returns.to_ask.extend(question);
-    }
-    if !state.returns.to_ask.is_empty() {
-        return None;
+    let mut questions = Vec::new();
+    for (node, started_at) in &restarted {
+        questions.extend(node.address.known().map(|address| (node.id, address.clone(), *started_at)));
     }
 
+    // An answer lasts for one poll, so a restart that has only just shown has all hosts asked again.
+    if questions.iter().any(|(node, ..)| !ctx.looked.shutdowns.contains_key(node)) {
+        state.returns.to_ask = questions;
+        return None;
+    }
+    state.returns.to_ask.clear();
+
     state.returns.note_drains(ctx.obs);
-    restarted.retain(|(node, _)| was_shut_down(node) != Some(true));
+    restarted.retain(|(node, _)| ctx.looked.shutdowns.get(&node.id) != Some(&true));
     Some(restarted.into_iter().map(|(node, _)| node.id).collect())
 }
 
