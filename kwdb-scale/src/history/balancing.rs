@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::journal::{Act, Record};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::request::SHORT_REPLICAS_RISK;
@@ -37,15 +38,14 @@ impl History {
         let has_run_since = |other: &&Past| other.id != past.id && other.last_record() >= past.last_record();
         self.operations().filter(has_run_since).any(|other| {
             let ledger = &other.ledger;
-            let has_changed_it = ledger.saved.contains_key(TS_REBALANCE);
             if other.id > past.id {
-                ledger.cursor > 0 || has_changed_it || ledger.are_all_rows_equal()
+                ledger.cursor > 0 || ledger.saved.contains_key(TS_REBALANCE) || ledger.are_all_rows_equal()
             } else {
-                // A cure is newer than the unfinished operation that inherits its hold.
-                let has_proven_since = other.proven_at.is_some_and(|at| at >= past.last_record());
-                // The end of a pause forgets the settings that it has restored.
-                let has_seen_to_setting =
-                    has_changed_it || other.state().has_ended() || past.ledger.held_balancing().is_none();
+                // A cure is newer than the unfinished operation that inherits its hold. One that has kept running
+                // through an outage of the store knows nothing of that hold.
+                let has_proven_since = other.proven_at >= Some(past.last_record());
+                let has_seen_to_setting = other.balancing_changed_at >= Some(past.last_record())
+                    || past.ledger.held_balancing().is_none();
                 past.is_of_rows() && has_proven_since && has_seen_to_setting
             }
         })
@@ -71,4 +71,12 @@ impl Past {
         let is_refuted = self.ledger.are_all_rows_equal();
         self.ledger.are_rows_unproven() || (!self.short_replicas().is_empty() && !is_accepted && !is_refuted)
     }
+}
+
+pub(super) fn changes_balancing(record: &Record) -> bool {
+    let Record::Intent { act: Act::SetSetting { name, .. } | Act::RestoreSetting { name, .. }, .. } = record
+    else {
+        return false;
+    };
+    name == TS_REBALANCE
 }

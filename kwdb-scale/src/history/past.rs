@@ -8,6 +8,7 @@ use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
 use serde::{Serialize, Serializer};
 
+use super::balancing::changes_balancing;
 use super::crashes::CrashRecords;
 use super::hold::{hold_token, is_withdrawal};
 use super::initiator::is_watch;
@@ -49,6 +50,8 @@ pub struct Past {
     pub(crate) ends: Vec<End>,
     /// The last time at which it has found the replicas of all time-series ranges equal.
     pub(crate) proven_at: Option<Timestamp>,
+    /// The last time at which it has switched time-series balancing off, taken that over, or restored it.
+    pub(super) balancing_changed_at: Option<Timestamp>,
     pub(crate) requests: Requests,
     /// Its last run has stopped for short replicas.
     pub(crate) is_stopped_for_rows: bool,
@@ -127,6 +130,10 @@ impl Past {
             setbacks: setbacks_in(records),
             ends: ends_in(records),
             proven_at: proof.map(|entry| entry.at),
+            balancing_changed_at: records
+                .iter()
+                .rfind(|entry| changes_balancing(&entry.record))
+                .map(|entry| entry.at),
             requests: Requests::default(),
             is_stopped_for_rows: records.last_chunk().is_some_and(is_stop_for_rows),
             crash_records: CrashRecords::of(records),

@@ -29,7 +29,7 @@ use crate::error::Error;
 use crate::history::initiator::watch_name;
 use crate::history::note::Note;
 use crate::history::standing::Attendant;
-use crate::history::{History, KnownCrash, State};
+use crate::history::{History, KnownCrash, Past, State};
 use crate::next::Next;
 
 /// Data may be moving from a short replica meanwhile.
@@ -80,7 +80,10 @@ impl Watch {
             if history.operations().any(|past| past.state() == State::Running) {
                 return Ok(false);
             }
-            if let Some(at) = history.last_proof_at() {
+            // Only the watch's own count ends a hold that no operation has taken over.
+            if !history.last_balancing_holder().is_some_and(Past::is_of_rows)
+                && let Some(at) = history.last_proof_at()
+            {
                 watched = round.change(|watched| watched.note_proof(at)).await?;
             }
 

@@ -165,6 +165,28 @@ async fn balancing_is_held_although_the_store_has_lost_its_power_too() {
     assert_eq!((is_balancing_off(&world), service.open()), (false, vec![]));
 }
 
+/// The watch cannot see that the operation runs, so it holds balancing with a journal of its own.
+#[tokio::test(start_paused = true)]
+async fn hold_beside_an_operation_that_outlasts_an_outage_of_the_store_ends() {
+    let world = site();
+    let store = MemStore::new(&world);
+    let service = Service::default();
+    service.start_on(Kind::Supervisor, super::on_store(&world, store.clone()).await);
+    sleep(MINUTE).await;
+    let operation = begin_removal(&world, &super::on_store(&world, store.clone()).await).await;
+
+    // The watch reads the store again before the operation has its proof.
+    world.cluster().set_series_costs("plant", "meters", Duration::from_secs(3), MINUTE).unwrap();
+    store.fail_during(world.now()..world.now() + 2 * MINUTE);
+    crash(&world, "n2");
+    sleep(MINUTE).await;
+    assert!(is_balancing_off(&world));
+
+    operation.wait().await.unwrap();
+    sleep(10 * MINUTE).await;
+    assert_eq!((is_balancing_off(&world), service.open()), (false, vec![]));
+}
+
 #[tokio::test(start_paused = true)]
 async fn change_displaces_a_count_and_inherits_the_hold() {
     let world = site();
