@@ -4,9 +4,9 @@
 //! cancelled. So requests have long deadlines and run concurrently with the polls. [`Requests`] is the state
 //! machine's record of them, and [`Running`] holds the driver's futures.
 //!
-//! A request is cancelled only when its copy is already lost. That happens if the store's own queue reaches
-//! the range, assumes that the learner is abandoned, and starts its own copy. Each of the two would then
-//! remove the other's learner, and try again five times (`replicateQueue.process`,
+//! A request is cancelled only if its copy could spread a loss of rows, or is already lost. A copy is lost if
+//! the store's own queue reaches the range, assumes that the learner is abandoned, and starts its own copy. Each
+//! of the two would then remove the other's learner, and try again five times (`replicateQueue.process`,
 //! `tryRollBackLearnerReplica`). Cancelling removes the queue's learner too, so that no list shows its copy. A
 //! further request would collide with that again, so the range is left to KWDB for a growing time.
 
@@ -55,6 +55,7 @@ const CHECKED_AFTER: SignedDuration = SignedDuration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Open {
+    kind: RangeKind,
     node: NodeId,
     since: Timestamp,
     /// The time at which a missing answer counts as lost.
@@ -164,6 +165,13 @@ impl Requests {
                 }
             }
         }
+    }
+
+    /// Abandons the copies of time-series ranges that requests have begun. The latest may have a sender that has
+    /// just lost its rows, and each would end by dropping a replica.
+    pub(in crate::execute) fn cancel_series(&mut self) {
+        let series = self.open.extract_if(.., |_, open| open.kind == RangeKind::TimeSeries);
+        self.lost.extend(series.map(|(range, _)| range));
     }
 
     fn set_back(&mut self, range: RangeId, at: Timestamp, least_pause: SignedDuration) {
@@ -287,7 +295,7 @@ impl Sender<'_> {
         };
 
         let until = later(self.at, deadline.saturating_add(ACT_MARGIN));
-        self.requests.open.insert(range, Open { node, since: self.at, until });
+        self.requests.open.insert(range, Open { kind, node, since: self.at, until });
         self.requests.due.push(Nudge { via: self.via.clone(), node, range, deadline, leader });
     }
 }

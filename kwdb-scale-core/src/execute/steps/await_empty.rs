@@ -112,7 +112,8 @@ fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> 
     let plan = ctx.plan();
     let stores = planned_stores(&plan, nodes);
     let counts = Counts::read(ctx, &mut work.removal, &stores);
-    work.is_hindered = remaining_members(ctx).any(|node| node.is_healthy() == Fact::Known(false));
+    // A member that has just restarted is unknown to its peers, and may have lost rows.
+    work.is_hindered = remaining_members(ctx).any(|node| node.is_healthy() != Fact::Known(true));
 
     let moves = &mut work.removal.moves;
     let to_move = Moving {

@@ -7,7 +7,7 @@ use kwdb_scale::core::policy::TS_REBALANCE;
 use kwdb_scale::core::ports::Journals as _;
 use kwdb_scale::core::rows::{Query, Rows};
 use kwdb_scale::core::topology::RangeId;
-use kwdb_scale::{Pace, ResumeOptions, State};
+use kwdb_scale::{ResumeOptions, State};
 
 use super::copies::plant_with_usual_ids;
 use super::held_balancing::{has_warning, is_off, stored_balancing};
@@ -20,12 +20,8 @@ const COPY: Duration = Duration::from_secs(40);
 impl Plant {
     /// Returns once n4 is being emptied, which takes minutes.
     pub(super) async fn start_slow_removal(&self) -> Operation {
-        self.start_slow_removal_at(Pace::default()).await
-    }
-
-    async fn start_slow_removal_at(&self, pace: Pace) -> Operation {
         self.world.cluster().set_series_costs("plant", "meters", Duration::ZERO, COPY).unwrap();
-        let operation = self.start(Change::remove(["n4"]).pace(pace)).await;
+        let operation = self.start(Change::remove(["n4"])).await;
         until(&operation, |snapshot| snapshot.replicas.is_some()).await;
         operation
     }
@@ -58,6 +54,17 @@ impl Plant {
         self.cluster.status().await.unwrap().findings.into_iter().map(|finding| finding.check).collect()
     }
 
+    /// Returns the ranges that will be under way when the mark of n4 is cleared.
+    fn note_copies_at_recommission(&self) -> Arc<Mutex<Vec<RangeId>>> {
+        let copies = Arc::<Mutex<Vec<RangeId>>>::default();
+        let noted = copies.clone();
+        self.world.when(
+            |model| !crate::network::is_marked(model, LEAVING),
+            move |model| *noted.lock().unwrap() = ranges_being_copied(model),
+        );
+        copies
+    }
+
     fn count_lost_ranges(&self) -> usize {
         self.world.cluster().ranges_without_complete_replica().len()
     }
@@ -73,14 +80,9 @@ fn ranges_being_copied(model: &kwdb_scale_sim::model::Cluster) -> Vec<RangeId> {
 #[tokio::test(start_paused = true)]
 async fn loss_during_a_removal_spreads_only_through_the_copies_that_had_begun() {
     let plant = Plant::with_members(4).await;
-    // With requests, nearly all copies would have begun before the members show their restarts.
-    let operation = plant.start_slow_removal_at(Pace::Server).await;
-    let begun = Arc::new(Mutex::new(ranges_being_copied(&plant.world.cluster())));
-    let begun_by_recommission = begun.clone();
-    plant.world.when(
-        |model| !crate::network::is_marked(model, LEAVING),
-        move |model| begun_by_recommission.lock().unwrap().extend(ranges_being_copied(model)),
-    );
+    let operation = plant.start_slow_removal().await;
+    let mut begun = ranges_being_copied(&plant.world.cluster());
+    let still_copied = plant.note_copies_at_recommission();
 
     let cut_at = plant.world.now();
     plant.cut_power_of("n1", NodeId(1));
@@ -95,10 +97,24 @@ async fn loss_during_a_removal_spreads_only_through_the_copies_that_had_begun() 
     assert!(recommission.unwrap().at < cut_at + COPY, "the mark has lasted until the next copies");
     assert_eq!(stopped.reason(), Some(StopReason::ShortReplica), "{stopped}");
     let lost = plant.world.cluster().ranges_without_complete_replica();
-    let begun = begun.lock().unwrap().clone();
+    begun.extend(still_copied.lock().unwrap().iter());
     assert!(lost.iter().all(|range| begun.contains(range)), "{lost:?}, {begun:?}");
     assert!(!plant.is_marked(LEAVING) && is_off(&plant.world) && is_running(&plant.world, 4));
     assert!(plant.findings_of_status().await.contains(&"rows-uncompared".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_abandons_the_copies_that_were_requested() {
+    let plant = Plant::with_members(4).await;
+    let operation = plant.start_slow_removal().await;
+    until(&operation, |_| ranges_being_copied(&plant.world.cluster()).len() >= 8).await;
+    let still_copied = plant.note_copies_at_recommission();
+
+    plant.crash("n2");
+    operation.wait().await.unwrap();
+
+    let still_copied = still_copied.lock().unwrap();
+    assert!(still_copied.len() <= 3, "each store's own queue copies only one range: {still_copied:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,17 +147,6 @@ async fn crash_that_has_lost_nothing_only_delays_the_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn graceful_restart_begins_no_hold() {
-    let plant = Plant::with_members(4).await;
-    let operation = plant.start_slow_removal().await;
-
-    reboot_at(&plant.world, 2, plant.world.now() + Duration::from_secs(1), Duration::from_secs(2));
-
-    operation.wait().await.unwrap();
-    assert_eq!(plant.count_holds().await, 0);
-}
-
-#[tokio::test(start_paused = true)]
 async fn restarts_that_show_one_poll_apart_begin_a_hold() {
     let mut plant = Plant::with_members(4).await;
     let polls_since_restart = Arc::new(Mutex::new(None));
@@ -166,6 +171,17 @@ async fn restarts_that_show_one_poll_apart_begin_a_hold() {
 
     operation.wait().await.unwrap();
     assert_eq!(plant.count_holds().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn graceful_restart_begins_no_hold() {
+    let plant = Plant::with_members(4).await;
+    let operation = plant.start_slow_removal().await;
+
+    reboot_at(&plant.world, 2, plant.world.now() + Duration::from_secs(1), Duration::from_secs(2));
+
+    operation.wait().await.unwrap();
+    assert_eq!(plant.count_holds().await, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,9 @@
 //! Holds the data still while a replica may be short, so that no complete replica is given up.
 //!
-//! A hold begins when a member returns from a crash, or when a short replica has no cure. It clears the marks of the
-//! nodes that are being emptied, and switches time-series balancing off. The [stage of the rows](super::prove) then
-//! counts. A proof ends the hold, and so does a person who accepts the risk. The journal has it, so it outlasts its run.
+//! A hold begins when a member returns from a crash, or when a short replica has no cure. It cancels the copies that we
+//! have requested, clears the marks of the nodes that are being emptied, and switches time-series balancing off. The
+//! [stage of the rows](super::prove) then counts. A proof ends the hold, and so does a person who accepts the risk. The
+//! journal has it, so it outlasts its run.
 
 use std::collections::BTreeMap;
 
@@ -57,6 +58,7 @@ pub(super) fn begin(ctx: &mut Ctx<'_>, why: String) -> Verdict {
     ctx.notify.push(Progress::Note { text });
     ctx.records.push(Record::DataHeld { why });
 
+    ctx.state.requests.cancel_series();
     ctx.state.comparisons.forget_results();
     ctx.state.clearance.note_gap();
     Verdict::Compare(Occasion::Hold)
