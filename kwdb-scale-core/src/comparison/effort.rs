@@ -20,8 +20,9 @@ pub enum Effort {
     Urgent,
     /// A node is being emptied, and the guard waits for a sample of the replicas that have arrived.
     WhileEmptying,
-    /// Replicas are spreading to new nodes. No guard waits, so the sample can keep up with them.
-    WhileBalancing,
+    /// A step waits for replicas to spread, or for a node to stay down. No guard waits, so the sample can keep up
+    /// with the replicas that have arrived.
+    WhileWaiting,
     /// A repair is being planned.
     BeforeRepair,
 }
@@ -58,7 +59,7 @@ impl Effort {
 
     /// Returns `true` if replicas keep moving, and their step goes on afterwards.
     pub(crate) fn is_midway(self) -> bool {
-        matches!(self, Self::WhileEmptying | Self::WhileBalancing)
+        matches!(self, Self::WhileEmptying | Self::WhileWaiting)
     }
 
     /// Returns `true` if the result can refuse a change, but only a later proof can allow it.
@@ -82,7 +83,7 @@ impl Effort {
     pub(crate) fn time_to_count(self) -> Option<SignedDuration> {
         match self {
             Self::Full | Self::Proof => None,
-            Self::Preview | Self::Usual | Self::WhileBalancing => Some(SignedDuration::from_secs(10)),
+            Self::Preview | Self::Usual | Self::WhileWaiting => Some(SignedDuration::from_secs(10)),
             Self::Urgent | Self::WhileEmptying | Self::BeforeRepair => Some(SignedDuration::from_secs(2)),
         }
     }
@@ -92,7 +93,7 @@ impl Effort {
     pub(crate) fn time_to_settle(self) -> SignedDuration {
         match self {
             Self::Full | Self::Proof | Self::Preview | Self::Usual => SignedDuration::from_mins(2),
-            Self::WhileEmptying | Self::WhileBalancing => SignedDuration::from_secs(30),
+            Self::WhileEmptying | Self::WhileWaiting => SignedDuration::from_secs(30),
             Self::Urgent | Self::BeforeRepair => SignedDuration::from_secs(20),
         }
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kwdb_scale::core::journal::Record;
+use kwdb_scale::core::ports::Journals as _;
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::NodeId;
 use kwdb_scale::sim::{Link, SimHost, World};
@@ -30,6 +32,22 @@ async fn scale_in_ends_seconds_after_the_last_replica_has_left() {
     let since_empty = world.now().duration_since(world.cluster().empty_since(NodeId(4)).unwrap());
     assert!(since_empty.as_secs() < 10, "{since_empty:#}");
     assert!(evidence.contains("2 members confirmed it)"), "{evidence}");
+}
+
+#[tokio::test]
+async fn moved_replicas_are_counted_while_the_node_stays_down() {
+    let world = members(4);
+    world.cluster().set_series_costs("app", "large", Duration::from_millis(5), Duration::ZERO).unwrap();
+
+    apply(&Cluster::simulated(&world), Change::remove(["n4"])).await;
+
+    let journals = world.journals();
+    let id = journals.list().await.unwrap().remove(0);
+    let records = journals.open(&id).await.unwrap().records().await.unwrap();
+    let mut steps = records.iter().rev().filter(|entry| matches!(entry.record, Record::StepDone { .. }));
+    let (verified, stopped) = steps.next().zip(steps.next()).unwrap();
+    let verifying = verified.at.duration_since(stopped.at);
+    assert!(verifying.as_millis() < 500, "{verifying:#}");
 }
 
 #[tokio::test]

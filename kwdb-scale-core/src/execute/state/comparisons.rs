@@ -145,7 +145,7 @@ impl Comparisons {
         match self.unjudged {
             // The polls wait meanwhile, so those counts get a limited share of the time.
             Some(Effort::WhileEmptying) => interval = interval.max(took.saturating_mul(9)),
-            Some(Effort::WhileBalancing) => interval = interval.max(took.saturating_mul(2)),
+            Some(Effort::WhileWaiting) => interval = interval.max(took.saturating_mul(2)),
             _ if self.grace.as_ref().is_none_or(|grace| grace.length < took) => {
                 self.grace = Some(Grace { length: took.max(SHORTEST_GRACE), since: at });
             }
@@ -171,7 +171,7 @@ impl Comparisons {
     }
 
     pub(in crate::execute) fn is_midway_due(&self, at: Timestamp) -> bool {
-        self.are_needed() && self.next_midway.is_none_or(|next| next <= at)
+        self.next_midway.is_none_or(|next| next <= at)
     }
 
     /// Voids what this run has found, because a replica may have lost rows since.

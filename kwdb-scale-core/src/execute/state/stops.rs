@@ -13,7 +13,7 @@ pub(in crate::execute) struct Stops {
     to_inspect: Option<HostName>,
 }
 
-/// A node that was sent a stop command, or is down. Only `steps::leaving_nodes::down` reads and writes it.
+/// A node that was sent a stop command, or is down. Only `steps::leaving_nodes::down` writes it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct Down {
     /// Start time of its process before the stop, as the remaining members report it.

@@ -2,7 +2,8 @@
 //! command, and has the remaining members confirm the result.
 //!
 //! While one node's liveness is expiring, the next empty node of the batch is stopped, under the same
-//! conditions as in its own step. That step then finds it already stopped.
+//! conditions as in its own step. That step then finds it already stopped. Once all have exited, the time for which
+//! they must stay down is used to count the replicas that have moved.
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
@@ -10,6 +11,7 @@ use super::leaving_nodes::boot;
 use super::leaving_nodes::down::{self, count_expired_views};
 use super::leaving_nodes::emptiness::{planned_stores, stop_for_recommission};
 use super::new_nodes::restarts;
+use super::stages::rows;
 use super::vocabulary::names::name;
 use super::vocabulary::sickness;
 use super::vocabulary::verdict::{self, Ctx, Verdict};
@@ -72,8 +74,12 @@ pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp,
 /// leaving node.
 pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let nodes = nodes_stopped_together(ctx.state);
+    let had_all_exited = have_all_exited(ctx, &nodes);
     for node in &nodes {
         down::observe(ctx, *node);
+    }
+    if !had_all_exited && have_all_exited(ctx, &nodes) {
+        rows::count_ahead(ctx.state);
     }
 
     let verdict = decide_for_node(ctx, gate, node);
@@ -97,6 +103,10 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
     (ctx.state.timers, ctx.state.schedule, ctx.state.notes) = saved_state;
     gate.reads_health = false;
     verdict
+}
+
+fn have_all_exited(ctx: &Ctx<'_>, nodes: &[NodeId]) -> bool {
+    nodes.iter().all(|node| ctx.state.stops.tracked(*node).is_some_and(|down| down.ended_since.is_some()))
 }
 
 /// Returns `true` if a node may be stopped before its own step: no pause holds it back, and no poll goes

@@ -127,9 +127,10 @@ pub(super) async fn await_fall(ports: &Ports, before: &Observation, effort: Effo
 }
 
 /// Returns `true` if every live member answers. One that has just died still looks live, and the next count would
-/// be blamed for it.
+/// be blamed for it. A node that has been emptied is not counted, and may have been stopped.
 pub(super) async fn do_all_answer(ports: &Ports, obs: &Observation) -> bool {
-    Views::read(ports, live_members(obs).collect()).await.silent.is_empty()
+    let holders = live_members(obs).filter(|node| !node.is_drained());
+    Views::read(ports, holders.collect()).await.silent.is_empty()
 }
 
 /// Returns the members that were live `before`, and are down or have restarted in a later view.

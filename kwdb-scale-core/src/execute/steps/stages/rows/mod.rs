@@ -79,7 +79,7 @@ pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) ->
     let (occasion, effort) = match state.current_step() {
         Some(Step::AwaitEmpty { .. }) => (Occasion::Midway, Effort::WhileEmptying),
         // Unlike the emptying of a node, balancing can be stopped until all ranges are proven.
-        Some(Step::AwaitBalance) => (Occasion::Move, Effort::WhileBalancing),
+        Some(Step::AwaitBalance) => (Occasion::Move, Effort::WhileWaiting),
         _ => return verdict,
     };
     let is_watched = state.is_guarding() || state.guard.is_recommissioned();
@@ -94,13 +94,24 @@ pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) ->
         state.comparisons.put_result_aside();
     }
 
-    let may_count = !repair::is_urgent(state)
-        && !state.ledger.ignores_short_replicas()
-        && state.crashes().next().is_none();
-    if may_count && state.comparisons.is_midway_due(ctx.at) {
+    if may_sample(state) && state.comparisons.is_midway_due(ctx.at) {
         state.comparisons.want(effort);
     }
     verdict
+}
+
+/// Counts the replicas that have arrived while a step only waits, so that the last comparison has less to do.
+pub(in crate::execute) fn count_ahead(state: &mut State) {
+    if may_sample(state) {
+        state.comparisons.want(Effort::WhileWaiting);
+    }
+}
+
+fn may_sample(state: &State) -> bool {
+    state.comparisons.are_needed()
+        && !repair::is_urgent(state)
+        && !state.ledger.ignores_short_replicas()
+        && state.crashes().next().is_none()
 }
 
 /// Proves the rows before a wait for balance, if balancing is off until they are. A repair always does.
