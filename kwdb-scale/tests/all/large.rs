@@ -41,6 +41,14 @@ impl Layout {
         self.settled_with(Config { seed, store_capacity: 16 * TIB, ..Config::default() })
     }
 
+    /// Returns a cluster that moves small ranges as fast as the real ones that the forecast describes. Those share two
+    /// cores, so each of eight changes at once takes them about a second.
+    pub(crate) fn settled_on_shared_cores(self) -> World {
+        let mut config = Config::default();
+        config.timings.change = (Duration::from_millis(600), Duration::from_millis(1200));
+        self.settled_with(config)
+    }
+
     pub(crate) fn settled_with(self, config: Config) -> World {
         let Self { members, kind, ranges, range_mib } = self;
         let world = World::started_with(config, StartMode::MultiReplica, members);

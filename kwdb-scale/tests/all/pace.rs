@@ -189,6 +189,18 @@ async fn idle_cluster_gets_requests_at_once_and_is_five_times_as_fast_as_kwdb() 
 }
 
 #[tokio::test]
+async fn scale_out_never_idles_for_a_poll_between_its_requests() {
+    let world = Layout { members: 3, ..SMALL }.settled();
+    world.add_host(SimHost::numbered(4));
+
+    let requests = Site::new(&world).await.apply(Change::add(["n4"])).await.seen.requests;
+
+    let pauses =
+        Vec::from_iter(requests.array_windows().map(|[before, after]| after.duration_since(*before)));
+    assert!(pauses.len() > 100 && pauses.iter().all(|pause| pause.as_millis() < 1500), "{pauses:?}");
+}
+
+#[tokio::test]
 async fn busy_clients_slow_the_moves_down_but_not_below_kwdbs_pace() {
     let world = SMALL.settled();
 

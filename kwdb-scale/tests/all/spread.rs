@@ -33,6 +33,13 @@ fn three_members_with_seed(seed: u64, TableSize { ranges, range_mib }: TableSize
     world
 }
 
+fn three_members_on_shared_cores(ranges: u32) -> World {
+    let world =
+        Layout { members: 3, kind: RangeKind::Relational, ranges, range_mib: 0 }.settled_on_shared_cores();
+    world.add_host(SimHost::numbered(4));
+    world
+}
+
 fn add_table(world: &World, name: &str, kind: RangeKind, TableSize { ranges, range_mib }: TableSize) {
     let table = TableSpec { kind, bytes_per_range: range_mib << 20, ..TableSpec::new("more", name, ranges) };
     world.cluster().create_table(table).unwrap();
@@ -189,10 +196,13 @@ impl Run {
 
     #[track_caller]
     fn assert_forecast_is_close(&self, pace: Pace) {
+        self.assert_forecast_is_within(2.0, pace);
+    }
+
+    #[track_caller]
+    fn assert_forecast_is_within(&self, highest: f64, pace: Pace) {
         let took = self.seconds();
         let forecast = self.forecast_seconds;
-        // Simulated nodes move small ranges twice as fast as the real ones that the forecast describes.
-        let highest = if pace == Pace::Full { 3.0 } else { 2.0 };
         assert!(
             (0.5..=highest).contains(&(forecast / took)),
             "{pace:?}: {forecast} s forecast, {took} s taken"
@@ -269,7 +279,7 @@ async fn add_n4_and_assert_forecast_holds(world: &World, pace: Pace) -> Balancin
 #[tokio::test]
 #[ignore = "slow"]
 async fn faster_paces_fill_a_new_node_sooner_with_few_extra_moves() {
-    let world = three_members(TableSize { ranges: 300, range_mib: 0 });
+    let world = three_members_on_shared_cores(300);
 
     let server = add_n4_and_assert_forecast_holds(&world, Pace::Server).await;
     let tail = add_n4_and_assert_forecast_holds(&world, Pace::Tail).await;
@@ -441,7 +451,8 @@ async fn before_v3_2_forecast_of_a_scale_out_holds_at_every_pace() {
 
     for pace in sweep([Pace::Server, Pace::Tail, Pace::Full]) {
         let run = Run::add_n4(&world, pace).await.finish().await;
-        run.assert_forecast_is_close(pace);
+        // At the full pace, relational ranges take the place of time-series ones that the forecast waits for.
+        run.assert_forecast_is_within(if pace == Pace::Full { 3.0 } else { 2.0 }, pace);
     }
 }
 
@@ -521,7 +532,7 @@ async fn no_move_is_requested_in_a_single_replica_cluster() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn no_move_is_requested_while_balancing_is_off() {
-    let world = three_members(TableSize { ranges: 600, range_mib: 0 });
+    let world = three_members_on_shared_cores(600);
     let mut run = Run::add_n4(&world, Pace::Full).await;
     run.until_n4_has_replicas(50).await;
 
@@ -558,7 +569,8 @@ async fn no_move_is_requested_after_a_pause_is_due() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn no_move_is_requested_while_a_member_is_down() {
-    let world = Layout { members: 5, kind: RangeKind::Relational, ranges: 600, range_mib: 0 }.settled();
+    let world = Layout { members: 5, kind: RangeKind::Relational, ranges: 600, range_mib: 0 }
+        .settled_on_shared_cores();
     world.add_host(SimHost::numbered(6));
     let mut run = Run::new(&world, Change::add(["n6"]).pace(Pace::Full)).await;
     run.until(|run| run.requests() > 10).await;

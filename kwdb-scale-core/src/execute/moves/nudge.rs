@@ -66,8 +66,8 @@ pub(in crate::execute) struct Nudges {
     list_next: Option<Timestamp>,
     /// The number of replicas that were left at the last poll.
     left: u64,
-    /// No nudge was allowed at the last poll.
-    is_held: bool,
+    /// Since the last poll that allowed requests, something has happened that a new list would show.
+    is_list_outdated: bool,
     paused_until: Option<Timestamp>,
     quickest: Option<SignedDuration>,
     slow: u32,
@@ -125,8 +125,10 @@ impl Nudges {
         }
     }
 
-    pub(in crate::execute) fn keep_only(&mut self, ranges: &[RangeId]) {
+    /// Limits the requests to `ranges`, and has them listed soon.
+    pub(in crate::execute) fn begin_round(&mut self, ranges: &[RangeId]) {
         self.small.retain(|target| ranges.contains(&target.range));
+        self.is_list_outdated |= !ranges.is_empty();
     }
 
     /// Returns `true` if a new list is useful. While large ranges move, a list soon becomes stale, because
@@ -175,9 +177,9 @@ impl Nudges {
             self.small.retain(|target| target.kind != RangeKind::TimeSeries);
         }
 
-        let has_moved = self.left != moving.left || !sender.looked.nudged.is_empty();
+        self.is_list_outdated |= self.left != moving.left || !sender.looked.nudged.is_empty();
         self.left = moving.left;
-        self.schedule_list(sender, is_held, has_moved);
+        self.schedule_list(sender, is_held);
     }
 
     fn describe_pace(&self, sender: &Sender<'_>, moving: &Moving<'_>) -> Option<&'static str> {
@@ -198,11 +200,10 @@ impl Nudges {
     }
 
     /// Sets `list_next`, the time at which a poll lists the ranges to move again. If nudges need that list,
-    /// also asks for a poll at that time. `is_held` means that no nudge may be sent now. `has_moved` means
-    /// that the number of replicas left has changed, or a nudge was answered.
-    fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool, has_moved: bool) {
-        let was_held = std::mem::replace(&mut self.is_held, is_held);
-        let Some((listed_at, listing_took)) = self.listed else { return };
+    /// also asks for a poll at that time. `is_held` means that no nudge may be sent now.
+    fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool) {
+        let is_outdated = std::mem::replace(&mut self.is_list_outdated, is_held);
+        let (listed_at, listing_took) = self.listed.unwrap_or((sender.at, SignedDuration::ZERO));
         let nudges_need_list = !is_held && (self.requests_small || self.has_large);
 
         // A list is expensive, so pause for a multiple of the time that it took. After a list of 1 s, pause
@@ -219,7 +220,7 @@ impl Nudges {
         if has_asked_for_list(sender.looked) {
             let interval = if nudges_need_list { sender.poll } else { sender.poll.saturating_mul(5) };
             self.list_next = Some(soonest.max(later(sender.at, interval)));
-        } else if nudges_need_list && (has_moved || was_held) {
+        } else if nudges_need_list && is_outdated {
             self.list_next = Some(soonest);
         }
 
@@ -228,7 +229,7 @@ impl Nudges {
         if nudges_need_list
             && self.wants_list()
             && let Some(next) = self.list_next
-            && (has_moved || was_held || next > sender.at)
+            && (is_outdated || next > sender.at)
         {
             sender.wake_by(Some(next));
         }

@@ -159,6 +159,8 @@ pub(in crate::execute) struct Rounds {
     pub tries: BTreeMap<RangeId, u32>,
     /// Number of consecutive rounds that moved no replica. `None` before the first answer.
     pub futile: Option<u32>,
+    /// The time at which requests were allowed, or a round last moved a replica.
+    pub advanced_at: Timestamp,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -27,7 +27,7 @@ use crate::execute::moves::copies::Copies;
 use crate::execute::state::work::Balancing;
 use crate::execute::state::{State, scan_pause};
 use crate::fact::Fact;
-use crate::policy::REBALANCE_THRESHOLD;
+use crate::policy::{REBALANCE_THRESHOLD, TS_REBALANCE};
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::util::time::later;
@@ -36,18 +36,17 @@ use crate::warning::{Warning, WarningKind};
 /// The time without progress after which a spread that is nearly even has settled. For any other, the copies
 /// are watched from then on.
 const SETTLES_AFTER: SignedDuration = SignedDuration::from_secs(20);
-const BETWEEN_ROUNDS: SignedDuration = SignedDuration::from_millis(500);
 
 /// Returns a poll of the members. If a scan is due, it also lists all ranges.
 pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look {
-    let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
-    let mut queries = vec![Query::Liveness, Query::Nodes, setting];
+    let settings = Query::Settings([REBALANCE_THRESHOLD, TS_REBALANCE].map(str::to_owned).into());
+    let mut queries = vec![Query::Liveness, Query::Nodes, settings];
     if work.moves.watch.scan_due(at) {
         queries.extend([Query::Ranges, Query::Stores]);
     }
 
     let mut look = poll_gateways(state, at, &queries, &[]);
-    spread::add_queries(state, work, at, &mut look);
+    work.moves.query_lease_holders(state, at, Vec::new(), &mut look);
     rate::add_queries(state, &work.moves.nudges, at, &mut look);
     look
 }
@@ -56,10 +55,10 @@ pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look
 /// improve.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let has_scanned = ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
-    let has_requests_moved = spread::request_moves(ctx, work);
+    spread::request_moves(ctx, work);
 
     let verdict = if has_scanned {
-        schedule_scan(ctx, work, has_requests_moved);
+        schedule_scan(ctx, work);
         await_fallen_members(ctx, work).unwrap_or_else(|| decide_from_counts(ctx, work))
     } else {
         Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
@@ -78,14 +77,11 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     }
 }
 
-/// Each scan begins a round of requests, so the next one comes soon while those move replicas. The last one comes
-/// at the deadline.
-fn schedule_scan(ctx: &Ctx<'_>, work: &mut Balancing, has_requests_moved: bool) {
-    let policy = ctx.state.policy();
-    let interval = if has_requests_moved { policy.poll.min(BETWEEN_ROUNDS) } else { policy.poll };
-    let until_deadline = later(ctx.entered(), policy.balance_deadline).duration_since(ctx.at);
+/// Each scan begins a round of requests. The last one comes at the deadline.
+fn schedule_scan(ctx: &Ctx<'_>, work: &mut Balancing) {
+    let until_deadline = later(ctx.entered(), ctx.state.policy().balance_deadline).duration_since(ctx.at);
 
-    let pause = interval.max(scan_pause(ctx.state));
+    let pause = spread::time_to_next_round(ctx, &work.rounds).max(scan_pause(ctx.state));
     let is_deadline_ahead = until_deadline.is_positive();
     work.moves.watch.record_scan(ctx.at, if is_deadline_ahead { pause.min(until_deadline) } else { pause });
 }

@@ -15,45 +15,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::targets::{Threshold, count_by_factor, target_range_counts};
-use crate::execute::event::Look;
 use crate::execute::moves::lists::listed_moves;
 use crate::execute::moves::nudge::Moving;
 use crate::execute::moves::permission::is_balancing_series;
 use crate::execute::moves::receivers::Speed;
-use crate::execute::state::State;
 use crate::execute::state::work::{Balancing, Rounds};
 use crate::execute::steps::vocabulary::verdict::Ctx;
 use crate::fact::Fact;
 use crate::observation::volume::shuffled;
 use crate::observation::{Node, Observation};
 use crate::plan::Plan;
-use crate::policy::TS_REBALANCE;
 use crate::request::Pace;
-use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
+use crate::rows::{MoveRow, RangeKind, RangeRow};
 use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
 
 /// Maximum number of ranges in the first round, and in a round after one that moved no replica.
 const TRIAL_RANGES: usize = 16;
-/// Number of consecutive rounds without a move after which requests end. At the default interval they outlast
+/// Number of consecutive rounds without a move after which requests end. With their growing intervals, they outlast
 /// the 5 s for which KWDB avoids a store after a failed copy.
-const MAX_FUTILE_ROUNDS: u32 = 5;
+const MAX_FUTILE_ROUNDS: u32 = 6;
+const SHORTEST_ROUND: SignedDuration = SignedDuration::from_millis(500);
 const CONCLUSIVE_ROUNDS: u32 = 2;
 /// Number of large ranges for each new store that small ones may overtake, including those that are being
 /// copied.
 const LARGE_AHEAD: usize = 2;
-
-pub(in crate::execute) fn add_queries(state: &State, work: &Balancing, at: Timestamp, look: &mut Look) {
-    let gateways = state.gateways(at);
-    if let Some(via) = gateways.first()
-        && work.rounds.is_on
-    {
-        look.add(&via.sql_address, Query::Settings(vec![TS_REBALANCE.to_owned()]));
-    }
-    work.moves.query_lease_holders(state, at, Vec::new(), look);
-}
 
 /// Returns `true` if no request is open, and no further one would bring a new node a replica.
 pub(in crate::execute) fn are_requests_over(ctx: &Ctx<'_>, work: &Balancing) -> bool {
@@ -67,9 +55,17 @@ pub(in crate::execute) fn has_allocator_declined(ctx: &Ctx<'_>, work: &Balancing
     work.rounds.futile >= Some(CONCLUSIVE_ROUNDS) && ctx.state.requests.open().next().is_none()
 }
 
-/// Returns `true` if this poll has allowed requests, or shows that the requests of the last one have moved a
-/// replica.
-pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) -> bool {
+/// Returns the time until the next scan. It is short while requests move replicas, and doubles with each round in
+/// which they do not.
+pub(in crate::execute) fn time_to_next_round(ctx: &Ctx<'_>, rounds: &Rounds) -> SignedDuration {
+    let poll = ctx.state.policy().poll;
+    if !rounds.is_on {
+        return poll;
+    }
+    ctx.at.duration_since(rounds.advanced_at).max(SHORTEST_ROUND).min(poll)
+}
+
+pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
     let Balancing { moves, rounds, .. } = work;
     for (range, _) in &ctx.looked.nudged {
         moves.to_request.retain(|other| other != range);
@@ -77,14 +73,17 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
     }
 
     let pace = ctx.state.ledger.plan.request.options.pace;
-    let has_answers = !rounds.answered.is_empty();
     let was_on = rounds.is_on;
     rounds.is_on = pace != Pace::Server && !rounds.is_over && are_requests_harmless(ctx);
+    if !was_on {
+        rounds.advanced_at = ctx.at;
+    }
+
     if !rounds.is_on {
         moves.to_request.clear();
-    } else if was_on && let Some((left, offered)) = next_round(ctx, rounds, pace) {
+    } else if let Some((left, offered)) = next_round(ctx, rounds, pace) {
         moves.watch.record_count(ctx.at, left);
-        moves.nudges.keep_only(&offered);
+        moves.nudges.begin_round(&offered);
         moves.to_request = offered;
     }
 
@@ -104,9 +103,6 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
         wanted: &|row| window.contains(&row.range.range_id),
     };
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
-
-    let has_moved = has_answers && rounds.futile == Some(0);
-    rounds.is_on && (!was_on || has_moved)
 }
 
 /// Returns `true` if ranges may be nudged towards the new nodes: no pause is due, the cluster has several
@@ -145,7 +141,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     let joined =
         ctx.state.ledger.joined.values().map(|id| obs.nodes.get(id).filter(|node| !node.stores.is_empty()));
     let new_nodes: Vec<&Node> = joined.collect::<Option<_>>()?;
-    score_last_round(rounds, ranges, &new_nodes);
+    score_last_round(ctx.at, rounds, ranges, &new_nodes);
 
     let relational = Shortfall::new(obs, ranges, &new_nodes, RangeKind::Relational);
     let series = Shortfall::new(obs, ranges, &new_nodes, RangeKind::TimeSeries);
@@ -197,7 +193,7 @@ impl<'a> Shortfall<'a> {
 /// Checks whether the last batch of nudges has brought a replica to one of the `new` nodes. `rounds.futile`
 /// counts the batches in a row that have not. `rounds.before` has each range's earlier number of replicas on
 /// them.
-fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
+fn score_last_round(at: Timestamp, rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
     let answered = BTreeSet::from_iter(std::mem::take(&mut rounds.answered));
     if answered.is_empty() {
         return;
@@ -210,7 +206,12 @@ fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
         rounds.before.get(&range.range_id).is_some_and(|before| replicas_on(new, range) > *before)
     };
     let has_moved = ranges.iter().filter(|range| answered.contains(&range.range_id)).any(has_gained_replica);
-    rounds.futile = Some(if has_moved { 0 } else { rounds.futile.unwrap_or(0) + 1 });
+    if has_moved {
+        rounds.futile = Some(0);
+        rounds.advanced_at = at;
+    } else {
+        *rounds.futile.get_or_insert(0) += 1;
+    }
 }
 
 /// Returns `true` if the new nodes lack no more than KWDB itself leaves. It compares a holder only with the
@@ -239,8 +240,10 @@ fn choose_ranges<'a>(
         (pairs_of_tries, shuffled(range.range_id))
     });
 
-    // Request only half of the missing ranges, because KWDB moves others by itself meanwhile.
-    wanted.truncate(usize::try_from(shortfall.replicas.div_ceil(2)).unwrap_or(usize::MAX));
+    // Request only half of the missing ranges, because KWDB moves others by itself meanwhile. Near the end, halves
+    // would take many rounds.
+    let missing = usize::try_from(shortfall.replicas).unwrap_or(usize::MAX);
+    wanted.truncate(missing.div_ceil(2).max(missing.min(TRIAL_RANGES)));
     // `futile` counts the consecutive rounds without a move, and is `None` before the first answer.
     if rounds.futile != Some(0) {
         wanted.truncate(TRIAL_RANGES);
