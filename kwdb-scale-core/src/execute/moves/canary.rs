@@ -37,8 +37,6 @@ enum Table {
 pub(in crate::execute) struct Canary {
     throttle: Throttle,
     table: Table,
-    /// The shortest time of a trivial query.
-    round_trip: Option<SignedDuration>,
     /// The step has asked for a probe with its next poll.
     is_wanted: bool,
     open_since: Option<Timestamp>,
@@ -66,7 +64,7 @@ impl Canary {
 
     /// The latencies of different tables cannot be compared, so a probe that is still open is ignored.
     fn switch_to(&mut self, table: Table) {
-        *self = Self { table, is_wanted: self.is_wanted, round_trip: self.round_trip, ..Self::default() };
+        *self = Self { table, is_wanted: self.is_wanted, ..Self::default() };
     }
 
     pub(super) fn want_probe(&mut self) {
@@ -108,13 +106,12 @@ impl Canary {
         Some(probe)
     }
 
-    pub(super) fn record_answer(&mut self, at: Timestamp, looked: &Looked) {
-        self.round_trip = self.round_trip.into_iter().chain(looked.quickest).min();
+    pub(super) fn record_answer(&mut self, at: Timestamp, looked: &Looked, round_trip: SignedDuration) {
         let Some(probed) = &looked.probed else { return };
         let Some(began) = self.open_since.take() else { return };
         match probed {
             Ok(reading) => {
-                let reading = reading.without(self.round_trip.unwrap_or_default());
+                let reading = reading.without(round_trip);
                 let reads_in_interval = i32::try_from(READS_IN_PROBE * PARTS_OF_TIME).unwrap_or(i32::MAX);
                 let interval = reading.typical_read().unwrap_or_default().saturating_mul(reads_in_interval);
                 self.next_probe = Some(later(began, interval.max(INTERVAL)));

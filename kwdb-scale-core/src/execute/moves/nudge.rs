@@ -12,6 +12,7 @@ use super::lists::{ListLimit, has_list_failed, listed_moves};
 use super::permission::{self, is_balancing_series, is_being_copied, may_request};
 use super::receivers::{self, Choice, Speed};
 use super::requests::{COUNTS_AS_LOAD_FOR, DEADLINE, Sender, Target};
+use super::throttle::MOST_AT_ONCE;
 use super::watch::{DrainWatch, LAST_REPLICAS};
 use crate::execute::event::{Look, Looked};
 use crate::observation::{Observation, Store};
@@ -21,8 +22,6 @@ use crate::rows::{MoveRow, Query, RangeKind};
 use crate::topology::{NodeId, RangeId, StoreId};
 use crate::util::time::later;
 
-/// Maximum number of concurrent requests for small ranges.
-const MOST_AT_ONCE: usize = 8;
 const MOST_OPEN: usize = 32;
 /// A query counts as slow if the server takes this many times as long as for the fastest one, and longer than
 /// [`SLOW_AT_LEAST`].
@@ -69,7 +68,6 @@ pub(in crate::execute) struct Nudges {
     /// Since the last poll that allowed requests, something has happened that a new list would show.
     is_list_outdated: bool,
     paused_until: Option<Timestamp>,
-    quickest: Option<SignedDuration>,
     slow: u32,
     /// Number of unavailable or under-replicated ranges on the remaining members when the wait began.
     short: Option<u64>,
@@ -240,7 +238,6 @@ impl Nudges {
     fn adjust_pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) -> bool {
         let Moving { pace, left, watch, leaving, .. } = *moving;
         let Sender { at, obs, .. } = *sender;
-        self.quickest = self.quickest.into_iter().chain(sender.looked.quickest).min();
 
         if let Some(lacking_replicas) = short_of_replicas(obs, leaving) {
             let lacking_at_first_poll = *self.short.get_or_insert(lacking_replicas);
@@ -264,7 +261,7 @@ impl Nudges {
             return true;
         }
 
-        self.back_off_if_slow(at, sender.looked.quickest);
+        self.back_off_if_slow(at, sender.looked.quickest, sender.requests.round_trip());
         // In a repair, each lease that leaves a dead node queues its range, so the queues grow although the
         // servers are idle.
         if sender.gone.is_empty() {
@@ -359,8 +356,8 @@ impl Nudges {
         let recent_small = requests.open().filter(|(range, since)| {
             !self.large.contains_key(range) && sender.at.duration_since(*since) < COUNTS_AS_LOAD_FOR
         });
-        let room_for_recent =
-            (self.at_once.max(1) * distance_factor(self.quickest)).saturating_sub(recent_small.count());
+        let room_for_recent = (self.at_once.max(1) * distance_factor(requests.round_trip()))
+            .saturating_sub(recent_small.count());
         let room_in_all = MOST_OPEN.saturating_sub(requests.open().count());
         let room = room_for_recent.min(room_in_all).min(self.small.len());
 
@@ -428,9 +425,8 @@ impl Nudges {
 
     /// Pauses the nudges if the operation's own SQL query was slow at two polls in a row, because the
     /// clients' queries are then probably slow too.
-    fn back_off_if_slow(&mut self, at: Timestamp, took: Option<SignedDuration>) {
+    fn back_off_if_slow(&mut self, at: Timestamp, took: Option<SignedDuration>, quickest: SignedDuration) {
         let Some(took) = took else { return };
-        let quickest = self.quickest.unwrap_or(took);
 
         self.slow = if is_slow(took, quickest) { self.slow + 1 } else { 0 };
         if self.slow >= 2 {
@@ -473,8 +469,8 @@ fn is_slow(took: SignedDuration, quickest: SignedDuration) -> bool {
 
 /// Requests are sent only after a poll, which takes several round trips. So a distant operator sends more of
 /// them each time, for the same number in a second.
-fn distance_factor(round_trip: Option<SignedDuration>) -> usize {
-    let tenths_of_second = round_trip.unwrap_or_default().as_millis() / 100;
+fn distance_factor(round_trip: SignedDuration) -> usize {
+    let tenths_of_second = round_trip.as_millis() / 100;
     1 + usize::try_from(tenths_of_second).unwrap_or(0)
 }
 
@@ -511,10 +507,10 @@ mod tests {
     use super::*;
 
     fn is_paused_after(milliseconds: [i64; 3]) -> bool {
-        let quickest = milliseconds.into_iter().min().map(SignedDuration::from_millis);
-        let mut nudges = Nudges { quickest, ..Nudges::default() };
+        let quickest = milliseconds.into_iter().min().map(SignedDuration::from_millis).unwrap();
+        let mut nudges = Nudges::default();
         for took in milliseconds {
-            nudges.back_off_if_slow(Timestamp::UNIX_EPOCH, Some(SignedDuration::from_millis(took)));
+            nudges.back_off_if_slow(Timestamp::UNIX_EPOCH, Some(SignedDuration::from_millis(took)), quickest);
         }
         nudges.is_paused(Timestamp::UNIX_EPOCH)
     }

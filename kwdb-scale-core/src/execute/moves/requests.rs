@@ -95,6 +95,8 @@ pub(in crate::execute) struct Requests {
     list_limit: ListLimit,
     /// The time of the last poll.
     polled_at: Timestamp,
+    /// The shortest time of a trivial query.
+    round_trip: Option<SignedDuration>,
     /// A request has failed with a permanent error, so no more are sent.
     is_off: bool,
     pub(in crate::execute) canary: Canary,
@@ -110,11 +112,12 @@ impl Requests {
 
         self.list_limit.adapt_to(looked);
         self.polled_at = at;
+        self.round_trip = self.round_trip.into_iter().chain(looked.quickest).min();
         if let Some(oldest) = self.open().map(|(_, since)| since).min() {
             self.longest = self.longest.max(at.duration_since(oldest));
         }
 
-        self.canary.record_answer(at, looked);
+        self.canary.record_answer(at, looked, self.round_trip());
         for (range, result) in &looked.nudged {
             let age = self.open.remove(range).map(|open| at.duration_since(open.since)).unwrap_or_default();
             if let Some(throttle) = self.canary.throttle(at) {
@@ -222,6 +225,10 @@ impl Requests {
         let is_left_to_kwdb =
             self.setbacks.get(&range).is_some_and(|setbacks| self.polled_at < setbacks.end(self.longest));
         !self.is_open(range) && !self.resting.contains_key(&range) && !is_left_to_kwdb
+    }
+
+    pub(super) fn round_trip(&self) -> SignedDuration {
+        self.round_trip.unwrap_or_default()
     }
 
     pub(super) fn idle_until(&self) -> Option<Timestamp> {

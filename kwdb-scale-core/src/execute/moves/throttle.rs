@@ -11,7 +11,8 @@ use jiff::SignedDuration;
 use crate::execute::event::Reading;
 use crate::topology::StoreId;
 
-const MOST_MOVES: f64 = 8.0;
+/// The most moves at once, at any pace.
+pub(super) const MOST_AT_ONCE: usize = 8;
 /// Below one move, the next request waits. Even this is faster than KWDB's scanners at the end of a change.
 const FEWEST_MOVES: f64 = 0.3;
 const FIRST_MOVES: f64 = 2.0;
@@ -91,7 +92,7 @@ impl Throttle {
         } else {
             (self.moves + INCREASE).min(self.moves * LARGEST_GROWTH)
         };
-        self.moves = moves.clamp(FEWEST_MOVES, MOST_MOVES);
+        self.moves = moves.clamp(FEWEST_MOVES, MOST_AT_ONCE as f64);
     }
 
     /// Returns a latency that is too high, and its store if it is that of commits.
@@ -149,7 +150,7 @@ mod tests {
 
     #[test]
     fn loop_settles_at_the_moves_that_the_latency_allows() {
-        assert!((settled_moves(0, 5.0, 4.0) - MOST_MOVES).abs() < 0.01, "32 ms more are harmless");
+        assert!((settled_moves(0, 5.0, 4.0) - 8.0).abs() < 0.01, "32 ms more are harmless");
         assert!((3.0..5.0).contains(&settled_moves(0, 5.0, 9.0)), "the fifth move adds too much");
         assert!((settled_moves(0, 5.0, 200.0) - FEWEST_MOVES).abs() < 0.01, "the change never stops");
     }

@@ -1,8 +1,7 @@
 //! Changes a cluster setting.
 
-use super::vocabulary::setting::{current_value, unless_done};
+use super::vocabulary::setting::{current_value, stored_value, unless_done};
 use super::vocabulary::verdict::{self, Ctx, Verdict};
-use super::vocabulary::view::gateway_views;
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::plan::Step;
 use crate::policy::{RATE_SETTINGS, TS_REBALANCE};
@@ -33,9 +32,9 @@ pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict 
     let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(current) };
     let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
     if matches!(verdict, Verdict::Act(_))
-        && let Some(stored) = gateway_views(ctx.looked).iter().find_map(|view| view.stored_setting(name))
+        && let Some(stored) = stored_value(ctx, name)
     {
-        ctx.records.push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
+        ctx.records.push(Record::SettingFound { name: name.to_owned(), stored });
     }
     verdict
 }

@@ -36,10 +36,10 @@ pub(in crate::execute) fn observe(ctx: &Ctx<'_>, work: &mut Removal, nodes: &[No
         let Some(member) = members.iter().find(|member| member.sql_address == *view.gateway) else {
             continue;
         };
-        let Some((rows, now)) = view.liveness() else { continue };
+        let Some((_, now)) = view.liveness() else { continue };
 
         let is_marked =
-            |node: &NodeId| rows.iter().any(|row| row.node_id == *node && row.decommissioning == Some(true));
+            |node: &NodeId| view.liveness_of(*node).is_some_and(|(row, _)| row.decommissioning == Some(true));
         if nodes.iter().all(is_marked) {
             work.marks_shown.entry(member.node).or_insert(now);
         } else {

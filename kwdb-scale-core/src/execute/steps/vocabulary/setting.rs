@@ -22,6 +22,11 @@ pub(in crate::execute) fn current_value(ctx: &Ctx<'_>, name: &str) -> Option<Opt
     gateway_views(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
 }
 
+/// Like [`current_value`], for the setting's row in `system.settings`. `Some(None)` means that it follows its default.
+pub(in crate::execute) fn stored_value(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
+    gateway_views(ctx.looked).iter().find_map(|s| s.stored_setting(name)).map(|row| row.map(str::to_owned))
+}
+
 pub(in crate::execute) fn unless_done(verdict: Verdict) -> Option<Verdict> {
     Some(verdict).filter(|verdict| !matches!(verdict, Verdict::Done(_)))
 }

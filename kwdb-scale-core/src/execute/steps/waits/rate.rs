@@ -11,9 +11,8 @@ use crate::execute::event::Look;
 use crate::execute::moves::nudge::Nudges;
 use crate::execute::state::State;
 use crate::execute::steps::restore_setting::ensure_restored;
-use crate::execute::steps::vocabulary::setting::{self, current_value, unless_done};
+use crate::execute::steps::vocabulary::setting::{self, current_value, stored_value, unless_done};
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
-use crate::execute::steps::vocabulary::view::gateway_views;
 use crate::journal::{Act, ActResult, Record};
 use crate::policy::{RATE_SETTINGS, REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET};
 use crate::rows::Query;
@@ -24,7 +23,7 @@ const RATES: [&str; 2] = [RECOVERY_RATE, REBALANCE_RATE];
 
 /// Returns `true` if the rate is to be raised, or may have to be restored.
 fn is_in_play(state: &State, nudges: &Nudges) -> bool {
-    let is_raised = || RATE_SETTINGS.iter().any(|name| state.ledger.restorable().contains_key(*name));
+    let is_raised = || state.ledger.restorable().keys().any(|name| RATE_SETTINGS.contains(&name.as_str()));
     let is_guard_busy = state.is_guarding() || state.guard.is_recommissioned();
     state.ledger.plan.request.options.rate.is_none()
         && !is_guard_busy
@@ -94,15 +93,14 @@ fn follow_factor(ctx: &mut Ctx<'_>, factor: u64) -> Option<Verdict> {
 }
 
 fn is_chosen_by_person(ctx: &Ctx<'_>, name: &str) -> bool {
-    let has_row =
-        gateway_views(ctx.looked).iter().any(|view| matches!(view.stored_setting(name), Some(Some(_))));
+    let has_row = stored_value(ctx, name).flatten().is_some();
     let ours = ctx.state.ledger.restorable().remove(name).map(|saved| saved.ours);
     has_row && current_value(ctx, name).flatten() != ours
 }
 
 fn multiply(ctx: &mut Ctx<'_>, name: &str, factor: u64) -> Option<Verdict> {
     let current = current_value(ctx, name)??;
-    let stored = gateway_views(ctx.looked).iter().find_map(|view| view.stored_setting(name))?;
+    let stored = stored_value(ctx, name)?;
     let default = u64::from(ctx.plan().capabilities().snapshot_mib_per_s()) << 20;
     let wanted = default * factor;
     if parse_size(&current) == Some(wanted) {
@@ -126,8 +124,8 @@ fn multiply(ctx: &mut Ctx<'_>, name: &str, factor: u64) -> Option<Verdict> {
 
 fn set(ctx: &mut Ctx<'_>, name: &str, value: String) -> Option<Verdict> {
     let old = current_value(ctx, name)?;
-    let stored = gateway_views(ctx.looked).iter().find_map(|view| view.stored_setting(name))?;
+    let stored = stored_value(ctx, name)?;
 
-    ctx.records.push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
+    ctx.records.push(Record::SettingFound { name: name.to_owned(), stored });
     Some(Verdict::Act(Act::SetSetting { name: name.to_owned(), value, old }))
 }
