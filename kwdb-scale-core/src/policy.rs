@@ -131,7 +131,8 @@ pub struct Policy {
     /// 15 s.
     pub removed_deadline: SignedDuration,
     /// Time that a node must stay down before it counts as removed, since a service manager may restart it. It
-    /// begins with the exit that its host shows, or else when its liveness expires.
+    /// begins with the exit that its host shows, if the plan has no further round and warns of no unknown owner of
+    /// the process. Otherwise it begins when the node's liveness can have expired.
     #[serde(skip_serializing_if = "is_default_stays_down")]
     pub stays_down: SignedDuration,
     /// Total time limit for rebalancing ranges and leases. Any imbalance that remains is reported, but is not

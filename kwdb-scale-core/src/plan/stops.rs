@@ -1,4 +1,4 @@
-//! What the stop of a live node waits for.
+//! Decides whether the stop of a live node waits for its liveness to expire.
 
 use super::{Plan, Step};
 use crate::assess::MAY_RESTART_CHECKS;

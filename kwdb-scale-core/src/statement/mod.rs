@@ -9,7 +9,8 @@
 //! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.4.0 (CockroachDB 20.1). All
 //! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings`, `system.kwdb_pipes`, the
 //! ids in `system.zones`, `information_schema`, `SHOW DISTRIBUTION`, `SHOW CREATE DATABASE` and
-//! `get_range_count`. Only [`Query::Canary`] reads a user's table. All except [`Query::Cluster`] and [`Query::RowCounts`] require the admin role.
+//! `get_range_count`. Only [`Query::Canary`] reads a user's table.
+//! All except [`Query::Cluster`] and [`Query::RowCounts`] require the admin role.
 //!
 //! `kwdb_internal.ranges` is never used, because it contacts every leaseholder and hangs on an unavailable
 //! range. `ranges_no_leases` scans only the meta ranges. It lists learners and voters, including the incoming
