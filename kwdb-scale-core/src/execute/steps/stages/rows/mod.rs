@@ -102,7 +102,7 @@ pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) ->
 
 /// Counts the replicas that have arrived while a step only waits, so that the last comparison has less to do.
 pub(in crate::execute) fn count_ahead(state: &mut State) {
-    if may_sample(state) {
+    if state.comparisons.has_series() && may_sample(state) {
         state.comparisons.want(Effort::WhileWaiting);
     }
 }
