@@ -2,7 +2,6 @@
 
 use jiff::Timestamp;
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::journal::{Act, Record};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::request::SHORT_REPLICAS_RISK;
@@ -71,12 +70,4 @@ impl Past {
         let is_refuted = self.ledger.are_all_rows_equal();
         self.ledger.are_rows_unproven() || (!self.short_replicas().is_empty() && !is_accepted && !is_refuted)
     }
-}
-
-pub(super) fn changes_balancing(record: &Record) -> bool {
-    let Record::Intent { act: Act::SetSetting { name, .. } | Act::RestoreSetting { name, .. }, .. } = record
-    else {
-        return false;
-    };
-    name == TS_REBALANCE
 }

@@ -4,11 +4,12 @@ use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Purpose, Record, StopReason};
+use kwdb_scale_core::journal::Act;
+use kwdb_scale_core::policy::TS_REBALANCE;
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::warning::Warning;
 use serde::{Serialize, Serializer};
 
-use super::balancing::changes_balancing;
 use super::crashes::CrashRecords;
 use super::hold::{hold_token, is_withdrawal};
 use super::initiator::is_watch;
@@ -534,4 +535,12 @@ impl fmt::Display for Past {
             None => write!(f, ": {done} of {} steps done", plan.steps.len()),
         }
     }
+}
+
+fn changes_balancing(record: &Record) -> bool {
+    let Record::Intent { act: Act::SetSetting { name, .. } | Act::RestoreSetting { name, .. }, .. } = record
+    else {
+        return false;
+    };
+    name == TS_REBALANCE
 }

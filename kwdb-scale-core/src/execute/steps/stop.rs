@@ -2,8 +2,7 @@
 //! command, and has the remaining members confirm the result.
 //!
 //! While one node's liveness is expiring, the next empty node of the batch is stopped, under the same
-//! conditions as in its own step. That step then finds it already stopped. Once all have exited, the time for which
-//! they must stay down is used to count the replicas that have moved.
+//! conditions as in its own step. That step then finds it already stopped.
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
@@ -11,7 +10,6 @@ use super::leaving_nodes::boot;
 use super::leaving_nodes::down::{self, count_expired_views};
 use super::leaving_nodes::emptiness::{planned_stores, stop_for_recommission};
 use super::new_nodes::restarts;
-use super::stages::rows;
 use super::vocabulary::names::name;
 use super::vocabulary::sickness;
 use super::vocabulary::verdict::{self, Ctx, Verdict};
@@ -74,12 +72,8 @@ pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp,
 /// leaving node.
 pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let nodes = nodes_stopped_together(ctx.state);
-    let had_all_exited = have_all_exited(ctx, &nodes);
     for node in &nodes {
         down::observe(ctx, *node);
-    }
-    if !had_all_exited && have_all_exited(ctx, &nodes) {
-        rows::count_ahead(ctx.state);
     }
 
     let verdict = decide_for_node(ctx, gate, node);
@@ -105,8 +99,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
     verdict
 }
 
-fn have_all_exited(ctx: &Ctx<'_>, nodes: &[NodeId]) -> bool {
-    nodes.iter().all(|node| ctx.state.stops.tracked(*node).is_some_and(|down| down.ended_since.is_some()))
+pub(super) fn have_all_exited(state: &State) -> bool {
+    let has_exited = |node| state.stops.tracked(node).is_some_and(|down| down.ended_since.is_some());
+    nodes_stopped_together(state).into_iter().all(has_exited)
 }
 
 /// Returns `true` if a node may be stopped before its own step: no pause holds it back, and no poll goes
