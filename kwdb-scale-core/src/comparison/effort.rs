@@ -20,9 +20,10 @@ pub enum Effort {
     Urgent,
     /// A node is being emptied, and the guard waits for a sample of the replicas that have arrived.
     WhileEmptying,
-    /// A step waits for replicas to spread, or for a node to stay down. No guard waits, so the sample can keep up
-    /// with the replicas that have arrived.
-    WhileWaiting,
+    /// A step waits for replicas to spread. No guard waits, so the sample can keep up with those that have arrived.
+    WhileSpreading,
+    /// A stopped node must stay down, which leaves time for the work of the next proof.
+    WhileDown,
     /// A repair is being planned.
     BeforeRepair,
 }
@@ -57,9 +58,13 @@ impl Effort {
         self == Self::Proof
     }
 
-    /// Returns `true` if replicas keep moving, and their step goes on afterwards.
+    /// Returns `true` if the comparison interrupts a step, which goes on afterwards.
     pub(crate) fn is_midway(self) -> bool {
-        matches!(self, Self::WhileEmptying | Self::WhileWaiting)
+        self.is_during_moves() || self == Self::WhileDown
+    }
+
+    pub(crate) fn is_during_moves(self) -> bool {
+        matches!(self, Self::WhileEmptying | Self::WhileSpreading)
     }
 
     /// Returns `true` if the result can refuse a change, but only a later proof can allow it.
@@ -83,7 +88,9 @@ impl Effort {
     pub(crate) fn time_to_count(self) -> Option<SignedDuration> {
         match self {
             Self::Full | Self::Proof => None,
-            Self::Preview | Self::Usual | Self::WhileWaiting => Some(SignedDuration::from_secs(10)),
+            Self::Preview | Self::Usual | Self::WhileSpreading | Self::WhileDown => {
+                Some(SignedDuration::from_secs(10))
+            }
             Self::Urgent | Self::WhileEmptying | Self::BeforeRepair => Some(SignedDuration::from_secs(2)),
         }
     }
@@ -93,7 +100,7 @@ impl Effort {
     pub(crate) fn time_to_settle(self) -> SignedDuration {
         match self {
             Self::Full | Self::Proof | Self::Preview | Self::Usual => SignedDuration::from_mins(2),
-            Self::WhileEmptying | Self::WhileWaiting => SignedDuration::from_secs(30),
+            Self::WhileEmptying | Self::WhileSpreading | Self::WhileDown => SignedDuration::from_secs(30),
             Self::Urgent | Self::BeforeRepair => SignedDuration::from_secs(20),
         }
     }

@@ -502,9 +502,7 @@ impl Transition<'_> {
         self.state.comparisons.finish(comparison, self.at);
 
         // No poll comes first, because it may find no quorum, and blame the network.
-        let is_data_moving =
-            effort.is_midway() && !matches!(self.state.current_step(), Some(Step::Stop { .. }));
-        let must_stop = has_crashed && !is_data_moving && !self.state.is_repair();
+        let must_stop = has_crashed && !effort.is_during_moves() && !self.state.is_repair();
         if must_stop && let Some(stopped) = rows::stops::for_crashes(self.state, None) {
             self.stop(stopped);
         }

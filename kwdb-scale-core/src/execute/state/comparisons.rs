@@ -145,7 +145,9 @@ impl Comparisons {
         match self.unjudged {
             // The polls wait meanwhile, so those counts get a limited share of the time.
             Some(Effort::WhileEmptying) => interval = interval.max(took.saturating_mul(9)),
-            Some(Effort::WhileWaiting) => interval = interval.max(took.saturating_mul(2)),
+            Some(Effort::WhileSpreading | Effort::WhileDown) => {
+                interval = interval.max(took.saturating_mul(2))
+            }
             _ if self.grace.as_ref().is_none_or(|grace| grace.length < took) => {
                 self.grace = Some(Grace { length: took.max(SHORTEST_GRACE), since: at });
             }

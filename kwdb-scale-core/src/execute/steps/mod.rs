@@ -35,11 +35,10 @@ use jiff::Timestamp;
 
 use super::event::Look;
 use super::guard::Phase;
-use super::state::work::{Gate, Work};
+use super::state::work::Work;
 use super::state::{Stage, State};
 use crate::plan::Step;
 use crate::policy::TS_REBALANCE;
-use crate::topology::NodeId;
 use stages::{preflight, recheck, rows, suspend, undo};
 use vocabulary::setting;
 use vocabulary::verdict::{Ctx, Verdict};
@@ -140,7 +139,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::MarkGone { nodes }), Work::MarkGone(work)) => mark_gone::decide_mark(ctx, work, nodes),
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => await_repair::decide(ctx, work, nodes),
         (Some(Step::Drain { node }), Work::Gated(gate)) => drain::decide(ctx, gate, *node),
-        (Some(Step::Stop { node }), Work::Gated(gate)) => stop_and_count_ahead(ctx, gate, *node),
+        (Some(Step::Stop { node }), Work::Gated(gate)) => stop::decide(ctx, gate, *node),
         (Some(Step::Verify { members, joined, left, finish }), Work::Verify(work)) => {
             verify::decide(ctx, work, members, joined, left, *finish)
         }
@@ -152,14 +151,4 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
             Verdict::Again
         }
     }
-}
-
-/// Uses the time for which the stopped nodes must stay down to count the replicas that have moved.
-fn stop_and_count_ahead(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
-    let had_all_exited = stop::have_all_exited(ctx.state);
-    let verdict = stop::decide(ctx, gate, node);
-    if !had_all_exited && stop::have_all_exited(ctx.state) {
-        rows::count_ahead(ctx.state);
-    }
-    verdict
 }

@@ -13,6 +13,7 @@ pub(in crate::execute) mod stops;
 use crate::assess::{Assessment, Finding};
 use crate::comparison::Effort;
 use crate::execute::state::{Occasion, Stage, State};
+use crate::execute::steps::stop;
 use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::observation::Observation;
 use crate::plan::Step;
@@ -79,7 +80,11 @@ pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) ->
     let (occasion, effort) = match state.current_step() {
         Some(Step::AwaitEmpty { .. }) => (Occasion::Midway, Effort::WhileEmptying),
         // Unlike the emptying of a node, balancing can be stopped until all ranges are proven.
-        Some(Step::AwaitBalance) => (Occasion::Move, Effort::WhileWaiting),
+        Some(Step::AwaitBalance) => (Occasion::Move, Effort::WhileSpreading),
+        Some(Step::Stop { .. }) if state.stage == Stage::Step && matches!(verdict, Verdict::Wait(_)) => {
+            count_once_down(state);
+            return verdict;
+        }
         _ => return verdict,
     };
     let is_watched = state.is_guarding() || state.guard.is_recommissioned();
@@ -100,10 +105,11 @@ pub(in crate::execute) fn count_arrivals(ctx: &mut Ctx<'_>, verdict: Verdict) ->
     verdict
 }
 
-/// Counts the replicas that have arrived while a step only waits, so that the last comparison has less to do.
-pub(in crate::execute) fn count_ahead(state: &mut State) {
-    if state.comparisons.has_series() && may_sample(state) {
-        state.comparisons.want(Effort::WhileWaiting);
+/// Uses the time for which the stopped nodes must stay down. The next proof judges the result, and has less to count.
+fn count_once_down(state: &mut State) {
+    let has_counted = matches!(state.comparisons.unjudged(), Some((_, Effort::WhileDown)));
+    if !has_counted && stop::have_all_exited(state) && state.comparisons.has_series() && may_sample(state) {
+        state.comparisons.want(Effort::WhileDown);
     }
 }
 
