@@ -1,5 +1,7 @@
 //! Follows the replicas that one step moves, and estimates how long the rest of them takes.
 
+use std::collections::VecDeque;
+
 use jiff::Timestamp;
 
 /// Moves that take fewer seconds say nothing about the speed of later ones.
@@ -11,7 +13,7 @@ const FULL_ENOUGH: f64 = 0.95;
 /// The seconds between two counts of a spread.
 const COUNT_INTERVAL: f64 = 2.0;
 /// The seconds for which a spread goes on after its last move, until KWDB has declined further ones.
-const SETTLING: f64 = 5.0;
+const SETTLING: f64 = 8.0;
 
 #[derive(Clone, Copy)]
 pub(super) enum Count {
@@ -44,13 +46,23 @@ pub(super) struct Moves {
     entered: Timestamp,
     /// The time and the part from which the speed is measured.
     baseline: (Timestamp, f64),
+    /// The counts of a spread that follow the baseline.
+    later_counts: VecDeque<(Timestamp, f64)>,
     changed_at: Timestamp,
 }
 
 impl Moves {
     pub(super) fn new(count: Count, entered: Timestamp) -> Self {
         let moved = count.moved();
-        Self { last: count, first: moved, moved, entered, baseline: (entered, moved), changed_at: entered }
+        Self {
+            last: count,
+            first: moved,
+            moved,
+            entered,
+            baseline: (entered, moved),
+            later_counts: VecDeque::new(),
+            changed_at: entered,
+        }
     }
 
     pub(super) fn note(&mut self, mut count: Count, at: Timestamp) {
@@ -70,7 +82,26 @@ impl Moves {
         if moved > self.moved || (moved < self.moved && matches!(count, Count::Emptying { .. })) {
             self.moved = moved;
             self.changed_at = at;
+            if self.is_spread() {
+                self.advance_baseline();
+            }
         }
+    }
+
+    /// A spread gathers speed while the clients bear it, and fills one kind of ranges after the other. So only the later
+    /// half of its time tells its speed.
+    fn advance_baseline(&mut self) {
+        let now = self.changed_at;
+        self.later_counts.push_back((now, self.moved));
+
+        let window = (seconds(self.entered, now) / 2.0).max(SHORTEST_MEASUREMENT);
+        while let Some(count) = self.later_counts.pop_front_if(|(at, _)| seconds(*at, now) >= window) {
+            self.baseline = count;
+        }
+    }
+
+    fn is_spread(&self) -> bool {
+        matches!(self.last, Count::Spreading { .. })
     }
 
     pub(super) fn moved(&self) -> f64 {
@@ -78,11 +109,12 @@ impl Moves {
     }
 
     pub(super) fn has_speed(&self) -> bool {
-        self.measured() > SMALLEST_SAMPLE
+        self.moved_in_run() > SMALLEST_SAMPLE
     }
 
-    fn measured(&self) -> f64 {
-        (self.moved - self.baseline.1).max(0.0)
+    fn moved_in_run(&self) -> f64 {
+        let start = if self.is_spread() { self.first } else { self.baseline.1 };
+        (self.moved - start).max(0.0)
     }
 
     /// Returns the seconds of a `forecast` for the whole step that earlier runs have left.
@@ -107,7 +139,9 @@ impl Moves {
         let elapsed = seconds(self.entered, at);
         let by_forecast = (self.part_of(forecast) - elapsed).max(0.0);
         let overdue = (elapsed - self.part_of(forecast)).max(0.0);
-        if elapsed < SHORTEST_MEASUREMENT || !self.has_speed() {
+        // The emptying of a node can begin with a burst of surplus replicas, which are dropped without a copy.
+        let may_be_burst = !self.is_spread() && elapsed < SHORTEST_MEASUREMENT;
+        if may_be_burst || !self.has_speed() {
             // Moves that have not begun in time will probably be as late again, unless none is needed.
             let is_nearly_even = matches!(self.last, Count::Spreading { ends: Some(_), .. });
             return if is_nearly_even { 0.0 } else { by_forecast + overdue };
@@ -115,14 +149,15 @@ impl Moves {
 
         // Moves begin slowly and are then sped up, as the forecast knows. So the speed counts by how much it has seen.
         let by_speed = self.seconds_by_speed(overdue, at);
-        let trust = self.measured().max(overdue / elapsed);
-        (trust * by_speed + (1.0 - trust) * by_forecast).min(2.0 * by_speed)
+        let trust = self.moved_in_run().max(overdue / elapsed);
+        let longest = if self.is_spread() { by_speed } else { 2.0 * by_speed };
+        (trust * by_speed + (1.0 - trust) * by_forecast).min(longest)
     }
 
     fn seconds_by_speed(&self, overdue: f64, at: Timestamp) -> f64 {
         let took = seconds(self.baseline.0, self.changed_at);
         let unchanged = seconds(self.changed_at, at);
-        let for_the_rest = |took: f64| took * (1.0 - self.moved) / self.measured();
+        let for_the_rest = |took: f64| took * (1.0 - self.moved) / (self.moved - self.baseline.1);
 
         let left = match self.last {
             // The forecast knows of pauses, such as that of a repair until the stores count as dead.

@@ -280,7 +280,7 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     };
 
     // A spread that is nearly even either ends at one of the next scans, or settles after its patience.
-    let eta = if is_even { Some(policy.poll) } else { is_near.then(|| (patience - idle) / 2) };
+    let eta = is_near.then(|| (patience - idle) / 2);
     ctx.notify.push(Progress::Spread { ranges, of, eta });
     Verdict::Moving(WaitReason::Spread { nodes: joined })
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Record};
 use kwdb_scale::core::ports::Journals as _;
 use kwdb_scale::core::rows::RangeKind;
-use kwdb_scale::sim::{Load, SimHost, TableSpec, World};
+use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Event, Operation, Progress};
 
 use super::{pairs, start_moving};
@@ -66,18 +66,14 @@ fn world_with(members: u16, data: Data) -> World {
 
 const LARGEST_FACTOR: f64 = 2.2;
 
-/// These seconds are added to both times, because a factor alone is too strict when little time is left.
-const SLACK_SECONDS: f64 = 20.0;
-
-/// From a third of the way on, the time left must be within [`LARGEST_FACTOR`], once both have [`SLACK_SECONDS`] more.
+/// From a third of the way on, the time left must be within [`LARGEST_FACTOR`], or within 15 s.
 async fn assert_good_estimates(members: u16, change: Change) {
+    // A repair can move half of its replicas in its last seconds, just after its mark. So these are added to both times.
+    let slack = if change.goal().is_repair() { 20.0 } else { 0.0 };
+
     let mut misses = Vec::new();
     for data in SIZES {
         let world = world_with(members, data);
-        // Idle simulated nodes would fill a new one several times as fast as the real ones that the forecast describes.
-        if matches!(change.goal(), kwdb_scale::core::request::Goal::ScaleOut { .. }) {
-            world.cluster().set_load(Load { read_per_copy: Duration::from_millis(15), ..Load::default() });
-        }
         if change.goal().is_repair() {
             world.kill("n3");
             world.advance(Duration::from_mins(1));
@@ -98,8 +94,8 @@ async fn assert_good_estimates(members: u16, change: Change) {
         for report in reports.iter().filter(|report| report.at >= judged_from) {
             let real = end.duration_since(report.at).as_secs_f64();
             let said = report.seconds_left.unwrap();
-            let ratio = (said + SLACK_SECONDS) / (real + SLACK_SECONDS);
-            if !(1.0 / LARGEST_FACTOR..=LARGEST_FACTOR).contains(&ratio) {
+            let ratio = (said + slack) / (real + slack);
+            if (said - real).abs() > 15.0 && !(1.0 / LARGEST_FACTOR..=LARGEST_FACTOR).contains(&ratio) {
                 misses.push(format!("{data:?}: {said} s were announced, and {real:.0} s followed"));
             }
         }
