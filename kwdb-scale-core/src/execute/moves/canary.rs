@@ -15,8 +15,11 @@ use crate::util::time::later;
 
 const READS_IN_PROBE: usize = 5;
 const INTERVAL: SignedDuration = SignedDuration::from_millis(500);
+const LONGEST_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// Slow reads are spaced out, so that they take at most one part in this many of the time.
 const PARTS_OF_TIME: usize = 5;
+/// The same beside clients that always wait, from whose throughput each read is taken.
+const PARTS_BESIDE_WAITING: usize = 20;
 /// Nodes publish their latencies every ten seconds.
 const COMMITS_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 /// A probe that takes longer counts as having no answer. It is replaced after three times as long.
@@ -112,10 +115,8 @@ impl Canary {
         match probed {
             Ok(reading) => {
                 let reading = reading.without(round_trip);
-                let reads_in_interval = i32::try_from(READS_IN_PROBE * PARTS_OF_TIME).unwrap_or(i32::MAX);
-                let interval = reading.typical_read().unwrap_or_default().saturating_mul(reads_in_interval);
-                self.next_probe = Some(later(began, interval.max(INTERVAL)));
                 self.throttle.adapt_to(&reading);
+                self.next_probe = Some(later(began, self.interval_after(&reading)));
                 self.outcome = Some(Ok(()));
             }
             Err((kind, _)) if !kind.is_transient() && matches!(self.table, Table::Series(..)) => {
@@ -126,6 +127,13 @@ impl Canary {
                 self.outcome = Some(Err(why.clone()));
             }
         }
+    }
+
+    fn interval_after(&self, reading: &Reading) -> SignedDuration {
+        let parts = if self.throttle.do_clients_always_wait() { PARTS_BESIDE_WAITING } else { PARTS_OF_TIME };
+        let reads_in_interval = i32::try_from(READS_IN_PROBE * parts).unwrap_or(i32::MAX);
+        let interval = reading.typical_read().unwrap_or_default().saturating_mul(reads_in_interval);
+        interval.clamp(INTERVAL, LONGEST_INTERVAL)
     }
 
     /// Returns the throttle, unless the latency is unknown.

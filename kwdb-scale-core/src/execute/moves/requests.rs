@@ -231,7 +231,7 @@ impl Requests {
         self.round_trip.unwrap_or_default()
     }
 
-    pub(super) fn idle_until(&self) -> Option<Timestamp> {
+    pub(in crate::execute) fn idle_until(&self) -> Option<Timestamp> {
         self.idle_until.filter(|until| self.polled_at < *until)
     }
 

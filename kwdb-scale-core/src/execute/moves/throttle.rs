@@ -15,6 +15,8 @@ use crate::topology::StoreId;
 pub(super) const MOST_AT_ONCE: usize = 8;
 /// Below one move, the next request waits. Even this is faster than KWDB's scanners at the end of a change.
 const FEWEST_MOVES: f64 = 0.3;
+/// The same beside clients that always wait. If they use up the processor, KWDB's own moves and our counts leave no more.
+const FEWEST_BESIDE_WAITING: f64 = 0.1;
 const FIRST_MOVES: f64 = 2.0;
 /// An increase adds half a move, but at most a quarter, because clients that wait feel every one.
 const INCREASE: f64 = 0.5;
@@ -83,6 +85,11 @@ impl Throttle {
             self.commits.insert(*store, Latency::after(self.commits.get(store).copied(), *took));
         }
 
+        // The first reading follows a join or a mark, and is no baseline. Moves would keep it from falling.
+        if self.waiting_clients.is_none() && reading.waiting_clients > 1 {
+            self.moves = FEWEST_BESIDE_WAITING;
+        }
+
         let latest = reading.waiting_clients as f64;
         let mean = self.waiting_clients.get_or_insert(latest);
         *mean += (latest - *mean) * WEIGHT_OF_LATEST;
@@ -92,7 +99,12 @@ impl Throttle {
         } else {
             (self.moves + INCREASE).min(self.moves * LARGEST_GROWTH)
         };
-        self.moves = moves.clamp(FEWEST_MOVES, MOST_AT_ONCE as f64);
+        let fewest = if self.do_clients_always_wait() { FEWEST_BESIDE_WAITING } else { FEWEST_MOVES };
+        self.moves = moves.clamp(fewest, MOST_AT_ONCE as f64);
+    }
+
+    pub(super) fn do_clients_always_wait(&self) -> bool {
+        self.waiting_clients >= Some(1.0)
     }
 
     /// Returns a latency that is too high, and its store if it is that of commits.
@@ -100,7 +112,7 @@ impl Throttle {
         let commits = self.commits.iter().map(|(store, latency)| (*latency, Some(*store)));
         let mut latencies = self.read.map(|read| (read, None)).into_iter().chain(commits);
 
-        let least = if self.waiting_clients >= Some(1.0) { NOISE } else { HARMLESS_INCREASE };
+        let least = if self.do_clients_always_wait() { NOISE } else { HARMLESS_INCREASE };
         latencies.find(|(latency, _)| latency.has_risen_beyond(least))
     }
 
@@ -161,6 +173,24 @@ mod tests {
             let latency = usual_ms + ms_per_move * settled_moves(4, usual_ms, ms_per_move);
             assert!(usual_ms / latency >= 0.8, "{latency} ms instead of {usual_ms} ms");
         }
+    }
+
+    /// The first reading is twice as high as the usual ones, as it was on real nodes just after a join.
+    #[test]
+    fn high_first_reading_does_not_become_the_baseline_of_clients_that_always_wait() {
+        let reading = |milliseconds: f64| Reading { waiting_clients: 4, ..reads_of(&[milliseconds as i64]) };
+        let mut throttle = Throttle::default();
+        throttle.adapt_to(&reading(70.0));
+
+        for _ in 0..50 {
+            throttle.adapt_to(&reading(35.0 + 10.0 * throttle.moves));
+            assert!(throttle.moves < 1.2, "{throttle:?}");
+        }
+    }
+
+    #[test]
+    fn clients_that_use_up_the_processor_leave_a_tenth_of_a_move() {
+        assert!((settled_moves(4, 30.0, 100.0) - 0.1).abs() < 0.01);
     }
 
     #[test]

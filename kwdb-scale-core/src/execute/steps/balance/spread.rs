@@ -62,7 +62,10 @@ pub(in crate::execute) fn time_to_next_round(ctx: &Ctx<'_>, rounds: &Rounds) -> 
     if !rounds.is_on {
         return poll;
     }
-    ctx.at.duration_since(rounds.advanced_at).max(SHORTEST_ROUND).min(poll)
+
+    // A scan costs the clients too, and is of no use while the requests pause for them.
+    let idle = ctx.state.requests.idle_until().map(|until| until.duration_since(ctx.at)).unwrap_or_default();
+    ctx.at.duration_since(rounds.advanced_at).max(SHORTEST_ROUND).max(idle).min(poll)
 }
 
 pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing) {
