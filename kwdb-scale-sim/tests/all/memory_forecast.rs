@@ -176,9 +176,8 @@ fn assert_dissimilar_removals_are_ignored(observation: &Observation, plan: &Plan
     assert_eq!(forecast_with_edited(&|former| former.pace = Pace::Full), without_history);
 }
 
-/// Each row is a removal that was timed on a real V3.2.1 with little data (see
-/// docs/reference/performance.md). The forecast for a simulated cluster of the same size must be within a
-/// factor of two. `ranges` includes the system ranges.
+/// Each row is a removal that was timed on a real V3.2.1 with little data. The forecast for a simulated cluster of
+/// the same size must be within a factor of two. `ranges` includes the system ranges.
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
