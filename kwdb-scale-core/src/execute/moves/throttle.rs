@@ -175,7 +175,7 @@ mod tests {
         }
     }
 
-    /// The first reading is twice as high as the usual ones, as it was on real nodes just after a join.
+    /// The first reading is twice as high as the usual ones, as the start of a node can make it.
     #[test]
     fn high_first_reading_does_not_become_the_baseline_of_clients_that_always_wait() {
         let reading = |milliseconds: f64| Reading { waiting_clients: 4, ..reads_of(&[milliseconds as i64]) };
